@@ -18,7 +18,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, TypeVar
+from typing import Any
 
 from raftq.bench import load_generator, system_stats
 from raftq.bench.connection import Access, BenchmarkError, Connection, Request, request_all
@@ -26,8 +26,6 @@ from raftq.bench.load_result import LoadResult
 from raftq.bench.request_scripts import Script
 from raftq.common.free_ports import free_port_range
 from raftq.common.tls_trust import create_context
-
-T = TypeVar("T")
 
 START_SECONDS_MAX = 120.0
 STOP_SECONDS_MAX = 30.0
@@ -251,7 +249,7 @@ def is_listening(port: int) -> bool:
         return True
 
 
-def wait_until(
+def wait_until[T](
     condition: Callable[[], T], what: str, *, timeout_seconds: float = START_SECONDS_MAX, pause_seconds: float = 0.05
 ) -> T:
     """Poll `condition` and return its first true value. An exception from `condition` counts as "not yet"."""

@@ -7,7 +7,7 @@ start of the run.
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 import msgspec
 
@@ -117,7 +117,6 @@ class Final(Line, kw_only=True):
 
 
 AnyLine = Run | Invoke | Complete | Fault | Sample | Phase | Recovery | Final
-LineT = TypeVar("LineT", Run, Invoke, Complete, Fault, Sample, Phase, Recovery, Final)
 
 
 class Writer:
@@ -129,7 +128,7 @@ class Writer:
         self._clock = clock
         self._began = clock()
 
-    def write(self, line: LineT) -> LineT:
+    def write[LineT: (Run, Invoke, Complete, Fault, Sample, Phase, Recovery, Final)](self, line: LineT) -> LineT:
         """Set the timestamp `line.at`, and write the line."""
         line.at = round(self._clock() - self._began, 6)
         self._file.write(self._encoder.encode(line) + b"\n")

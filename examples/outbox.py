@@ -11,13 +11,13 @@ Exactly the committed payments are posted, each once, even if every process is k
 import asyncio
 import os
 import sys
-from typing import Any, TypeAlias
+from typing import Any
 
 from psycopg import AsyncConnection
 
 from raftq import AsyncClient, Worker, current_async_delivery, outbox
 
-Database: TypeAlias = AsyncConnection[tuple[Any, ...]]
+type Database = AsyncConnection[tuple[Any, ...]]
 
 TABLES = """
 CREATE TABLE payments (id bigserial PRIMARY KEY, account text NOT NULL, cents bigint NOT NULL);

@@ -5,7 +5,6 @@ Nothing runs here. The subclass `Cycle` decides when each part runs, and `RaftRe
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
-from typing import Generic
 
 from raftq.replication.absent_members import AbsentMembers
 from raftq.replication.administration import Administration
@@ -37,7 +36,7 @@ from raftq.replication.raft.membership import Configuration
 from raftq.replication.raft.slow_disk_detector import SlowDiskDetector
 from raftq.replication.read_keepalive import ReadKeepalive
 from raftq.replication.registry import Registry
-from raftq.replication.replica import ChangeRefused, Excluded, View
+from raftq.replication.replica import ChangeRefused, Excluded
 from raftq.replication.replica_config import ReplicaConfig
 from raftq.replication.snapshots.snapshots import Snapshots
 from raftq.replication.standby.lag import Lags
@@ -53,7 +52,7 @@ async def _refuse_unknown_call(name: str, _data: bytes) -> bytes:
     raise ChangeRefused(f"this node does not know {name}")
 
 
-class Assembly(ABC, Generic[View]):
+class Assembly[View](ABC):
     def __init__(
         self,
         config: ReplicaConfig,

@@ -3,12 +3,11 @@ them.
 """
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from raftq.replication.peer_messages import Incoming, kind_of
 from raftq.storage.log_format import Record
 
-_Message = TypeVar("_Message", bound=Incoming)
 #: Called with (sender, message). The registration has checked that the handler accepts the messages of its kind.
 _Handler = Callable[[str, Any], None]
 
@@ -48,11 +47,15 @@ class Registry:
         #: The states that have changes for the next log record.
         self.unsaved: list[StoredState] = []
 
-    def on_arrival(self, handler: Callable[[str, _Message], None], message_class: type[_Message]) -> None:
+    def on_arrival[Message: Incoming](
+        self, handler: Callable[[str, Message], None], message_class: type[Message]
+    ) -> None:
         """Handle these messages at once, even during a log write. So `handler` must not step Raft."""
         self.arrival_handlers.setdefault(kind_of(message_class), []).append(handler)
 
-    def in_cycle(self, handler: Callable[[str, _Message], None], message_class: type[_Message]) -> None:
+    def in_cycle[Message: Incoming](
+        self, handler: Callable[[str, Message], None], message_class: type[Message]
+    ) -> None:
         """Handle these messages in the next cycle, in order with Raft's own messages."""
         self.cycle_handlers.setdefault(kind_of(message_class), []).append(handler)
 

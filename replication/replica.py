@@ -6,7 +6,7 @@ the Raft engine behind this interface.
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from typing import Any, Literal, Protocol, TypeVar
+from typing import Any, Literal, Protocol
 
 import msgspec
 
@@ -14,9 +14,6 @@ from raftq.common.restart_safety import Lag
 from raftq.replication.peer_messages import WaitingPolls, WakePolls
 from raftq.replication.stage_metrics import Stages
 from raftq.replication.verification_results import VerificationStatus
-
-#: The type of a read's result: the read-only view that the state machine offers of its tables.
-View = TypeVar("View")
 
 
 class ReplicaError(Exception):
@@ -354,7 +351,9 @@ class Token(Protocol):
     def digest(self) -> bytes: ...
 
 
-class Replica(Protocol[View]):
+class Replica[View](Protocol):
+    """`View` is the type of a read's result: the read-only view that the state machine offers of its tables."""
+
     #: Whether this node is a standby. It can forward commands and reads, but applies entries later than the voters.
     is_standby: bool
 

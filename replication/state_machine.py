@@ -6,13 +6,13 @@ them.
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final, Generic, Literal, NamedTuple, Protocol, Self
+from typing import Any, Final, Literal, NamedTuple, Protocol, Self
 
 import msgspec
 
 from raftq.replication.commands import Control
 from raftq.replication.entries import Clocks
-from raftq.replication.replica import ReplicaError, View
+from raftq.replication.replica import ReplicaError
 
 #: Version of a state machine whose rules have never changed.
 FIRST_VERSION: Final = 5
@@ -106,7 +106,7 @@ class DueWork(NamedTuple):
     wall_ms: int | None = None
 
 
-class StateMachine(Generic[View]):
+class StateMachine[View]:
     """Base class of a replicated state machine. A subclass must implement only `decode`, `apply` and `view`.
 
     A command is an `array_like` `msgspec.Struct` with an integer `tag`; the tags 10 to 12 and 113 to 116 are reserved

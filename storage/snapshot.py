@@ -14,7 +14,7 @@ import struct
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import lmdb
 import msgspec
@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from raftq.storage.records import Records
     from raftq.storage.tables_reader import Transaction
 
-_T = TypeVar("_T")
 
 #: Version of the snapshot format. Increase it when the file's layout or the meaning of its tables changes. A newer
 #: version is refused.
@@ -399,7 +398,7 @@ class _SnapshotReader:
         if _CHECKSUM.pack(xxh3_64_intdigest(data)) != checksum:
             raise self._damaged("the data before it does not match its checksum")
 
-    def _decoded(self, data: bytes, kind: type[_T]) -> _T:
+    def _decoded[T](self, data: bytes, kind: type[T]) -> T:
         try:
             return msgspec.msgpack.decode(data, type=kind)
         except msgspec.DecodeError as exc:

@@ -9,15 +9,13 @@ from collections.abc import Callable
 from pathlib import Path
 from queue import SimpleQueue
 from time import perf_counter
-from typing import Generic, TypeVar
 
 from raftq.storage.errors import StorageError, commit_failure
 
-Item = TypeVar("Item")
 Done = Callable[[BaseException | None], None]
 
 
-class Writer(Generic[Item]):
+class Writer[Item]:
     def __init__(self, folder: Path, write: Callable[[Item], None], name: str) -> None:
         """`write` writes one item and returns when it is on disk. It runs in a new thread with the name `name`."""
         self._folder = folder

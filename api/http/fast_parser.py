@@ -8,7 +8,7 @@ only what is unambiguous: HTTP/1.1 in ASCII, with a body of a stated length. Eve
 
 import re
 from functools import lru_cache
-from typing import Any, ClassVar, Final, TypeAlias
+from typing import Any, ClassVar, Final
 
 from aiohttp import HttpVersion11, hdrs
 from aiohttp.web_request import BaseRequest
@@ -92,7 +92,7 @@ class BufferedRequest(Struct):
         return None if peer is None else peer[0]
 
 
-Request: TypeAlias = BaseRequest | BufferedRequest
+type Request = BaseRequest | BufferedRequest
 
 
 def parse(

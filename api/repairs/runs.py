@@ -13,7 +13,7 @@ import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -100,10 +100,7 @@ class Run(msgspec.Struct, kw_only=True):
         }
 
 
-R = TypeVar("R", bound=Run)
-
-
-class RunStore(Generic[R]):
+class RunStore[R: Run]:
     """Loads and saves the states of the runs that have one `identity`, and enqueues their pages."""
 
     def __init__(self, ctx: RequestContext, view: View, kind: type[R], identity: object) -> None:

@@ -2,28 +2,26 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import TypeVar
 
 from raftq.api.request import auth
 from raftq.api.request.context import WAITS_LIMIT, RequestContext
 from raftq.queues.records import MessagePosition
 
-#: A string is the key of a queue. The request then waits for a new message in that queue.
-_Position = TypeVar("_Position", bound=MessagePosition | str)
 
-
-async def wait(
+async def wait[Position: MessagePosition | str](
     ctx: RequestContext,
-    position: _Position,
+    position: Position,
     wait_seconds: float,
     poll_seconds: float,
-    is_live: Callable[[_Position], bool],
+    is_live: Callable[[Position], bool],
 ) -> None:
     """Wait until the message or batch at `position` completes, for at most `wait_seconds`. Raises Problem.
 
     It has completed when `is_live(position)` returns False. Applying the completing log entry wakes this wait. The wait
     also polls every `poll_seconds`, because a follower that receives the completion as part of a snapshot applies no
     such entry.
+
+    A string as `position` is the key of a queue. The request then waits for a new message in that queue.
     """
     now = asyncio.get_running_loop().time
     waits = ctx.shared.admission.long_polls

@@ -6,14 +6,11 @@ committed.
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from raftq.api.reference_cycles import drop_tracebacks
 from raftq.api.request import leader_redirect
 from raftq.api.request.context import RequestContext
 from raftq.replication.replica import NotLeader
-
-T = TypeVar("T")
 
 #: How long a request waits for a leader if its client is poor at retrying. Newer AWS SDKs retry only twice, within 0.15
 #: seconds, and an election may take longer. The value stays below the shortest known client timeout, which is 5 s
@@ -22,7 +19,7 @@ LEADER_WAIT_SECONDS = 4.0
 _PAUSE_SECONDS = 0.01
 
 
-async def run_with_retry(ctx: RequestContext, operation: Callable[[], Awaitable[T]]) -> T:
+async def run_with_retry[T](ctx: RequestContext, operation: Callable[[], Awaitable[T]]) -> T:
     """Run `operation` and return its result. If it raises NotLeader, pass it to `retry`, whose errors propagate."""
     try:
         return await operation()
@@ -30,7 +27,7 @@ async def run_with_retry(ctx: RequestContext, operation: Callable[[], Awaitable[
         return await retry(ctx, operation, error)
 
 
-async def retry(ctx: RequestContext, operation: Callable[[], Awaitable[T]], error: NotLeader) -> T:
+async def retry[T](ctx: RequestContext, operation: Callable[[], Awaitable[T]], error: NotLeader) -> T:
     """Retry an operation that failed with `error`, and return its result. Raises NotLeader if no leader accepts it in
     time.
 

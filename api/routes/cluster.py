@@ -6,7 +6,6 @@ import secrets
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TypeVar
 
 import msgspec
 import structlog
@@ -22,8 +21,6 @@ from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
 from raftq.api.routes import stats
 from raftq.replication.replica import NotLeader, OutcomeUnknown
-
-T = TypeVar("T")
 
 TEXT = "text/plain; charset=utf-8"
 
@@ -215,7 +212,7 @@ def _checked_address(text: str) -> str:
     return text
 
 
-async def _change_cluster(ctx: RequestContext, change: Callable[[], Awaitable[T]]) -> T:
+async def _change_cluster[T](ctx: RequestContext, change: Callable[[], Awaitable[T]]) -> T:
     """Run a change of membership or leadership, and return its result.
 
     Raises ReplicaError, or Problem 503 if the outcome is unknown. That Problem tells the client to check the cluster

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from raftq.api.reference_cycles import drop_tracebacks
 from raftq.api.sqs.errors import SqsError
@@ -11,11 +11,8 @@ from raftq.api.sqs.shapes import BatchResultErrorEntry, Entry
 _ENTRIES_MAX: Final = 10
 _ID: Final = re.compile("[A-Za-z0-9_-]{1,80}")
 
-E = TypeVar("E", bound=Entry)
-T = TypeVar("T")
 
-
-def check_entries(entries: Sequence[E], kind: type[E]) -> None:
+def check_entries[E: Entry](entries: Sequence[E], kind: type[E]) -> None:
     """Check the number of entries and their ids. Raises SqsError, which refuses the whole request."""
     if not entries:
         raise SqsError("EmptyBatchRequest", f"There should be at least one {kind.__name__} in the request.")
@@ -32,7 +29,7 @@ def check_entries(entries: Sequence[E], kind: type[E]) -> None:
         seen.add(entry.Id)
 
 
-def prepare_entries(
+def prepare_entries[E: Entry, T](
     entries: Iterable[E], prepare: Callable[[E], T]
 ) -> tuple[list[tuple[str, T]], list[tuple[str, SqsError]]]:
     """Call `prepare` on each entry.

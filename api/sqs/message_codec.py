@@ -11,7 +11,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping
 from hashlib import md5, sha256
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -39,7 +39,6 @@ _NUMBER: Final = re.compile(r"[+-]?([0-9]++\.?[0-9]*+|\.[0-9]++)([eE][+-]?[0-9]+
 _PLAIN_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]{0,14})(\.[0-9]{1,14})?")
 
 _Attributes = Mapping[str, MessageAttributeValue]
-_T = TypeVar("_T")
 
 
 class SqsExtras(msgspec.Struct, omit_defaults=True, gc=False):
@@ -157,7 +156,7 @@ def decode(data: bytes) -> SqsMessage:
     )
 
 
-def _pop_reserved(fields: dict[str, msgspec.Raw], name: str, read: Callable[[str], _T]) -> _T | None:
+def _pop_reserved[T](fields: dict[str, msgspec.Raw], name: str, read: Callable[[str], T]) -> T | None:
     """Remove and decode a reserved attribute. Return None if it is missing, or if a native client has garbled it."""
     if (raw := fields.pop(name, None)) is None:
         return None

@@ -11,14 +11,12 @@ from base64 import b64encode
 from collections.abc import Callable
 from functools import cache
 from html import escape
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from msgspec import inspect
 
 from raftq.api.state.loop_throttle import Steps
-
-T = TypeVar("T")
 
 #: Name of a list or map field -> name of one of its elements.
 _ELEMENT_NAMES: Final = {
@@ -82,7 +80,7 @@ def _extend_layout(layout: Layout, kind: inspect.Type, nested: bool) -> None:
                 _extend_layout(element.setdefault(value, {}), item, nested)
 
 
-def decode(tree: Tree, kind: type[T], *, nested: bool = False) -> Steps[T]:
+def decode[T](tree: Tree, kind: type[T], *, nested: bool = False) -> Steps[T]:
     """Decode form fields into a struct of type `kind`. Raises msgspec.ValidationError.
 
     nested: the form uses the SNS layout, with `member` and `entry` levels.

@@ -12,16 +12,13 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from time import monotonic, thread_time
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from raftq.api.http.problems import Problem
 from raftq.api.state.admission import Budget
 from raftq.common.shielding import shield
 from raftq.replication.replica import NotLeader
 from raftq.storage.errors import EnvironmentDamaged
-
-T = TypeVar("T")
-U = TypeVar("U")
 
 #: Maximum number of records that a scan reads in one step, that is, before it yields to the event loop.
 RECORDS_PER_STEP = 25
@@ -47,7 +44,7 @@ _REQUESTS_MAX = 64
 _WAIT_SECONDS = 10.0
 
 #: Reads one page: (maximum number of records, cursor) -> (the records after the cursor, the next cursor).
-PageReader = Callable[[int, str | None], tuple[list[T], str | None]]
+type PageReader[T] = Callable[[int, str | None], tuple[list[T], str | None]]
 
 
 class ScanRequest(Protocol):
@@ -66,7 +63,7 @@ class ScanRequest(Protocol):
     def release_permit(self) -> object:
         """Stop counting the request against the limit on requests in flight, so that another request can start."""
 
-    async def cancel_on_disconnect(self, work: asyncio.Future[T]) -> T:
+    async def cancel_on_disconnect[T](self, work: asyncio.Future[T]) -> T:
         """Await `work` and return its result. If the client disconnects, cancel it and raise ConnectionResetError."""
         ...
 
@@ -97,7 +94,7 @@ class Scanner:
         #: Budget of concurrent scanning requests. Each request takes one unit.
         self._requests = Budget(_REQUESTS_MAX)
 
-    async def step(self, read: Callable[[], T]) -> T:
+    async def step[T](self, read: Callable[[], T]) -> T:
         """Call `read` and return its result, after the earlier calls of all scans and after any throttling pause.
 
         `read` blocks the event loop, so it must read at most RECORDS_PER_STEP records. It sees the tables as they are
@@ -123,7 +120,7 @@ class Scanner:
                 owed = max(self._pause_until - began, 0.0) + _PAUSE_FACTOR * cpu_seconds
                 self._pause_until = monotonic() + min(owed, _PAUSE_SECONDS_MAX)
 
-    async def map_in_steps(
+    async def map_in_steps[T, U](
         self, items: Sequence[T], read: Callable[[Sequence[T]], Iterable[U]], size: int = RECORDS_PER_STEP
     ) -> list[U]:
         """Call `read` on chunks of `size` items, and return all results.
@@ -155,7 +152,7 @@ class Scanner:
             self._busy_until = now + _BUSY_SECONDS
         return now < self._busy_until
 
-    async def page(
+    async def page[T](
         self,
         client: ScanRequest,
         limit: int,
@@ -181,7 +178,7 @@ class Scanner:
                     raise ConnectionResetError("the client closed the connection")
         return results, cursor
 
-    async def share(self, client: ScanRequest, key: object, scan: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    async def share[T](self, client: ScanRequest, key: object, scan: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run `scan` and return its result. Requests with an equal key that arrive while it runs share that result.
 
         Authorize each request first. Raises ConnectionResetError if the client has disconnected.

@@ -8,18 +8,15 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import TypeVar
-
-T = TypeVar("T")
 
 #: Long work written as a generator, which yields after each bounded step and finally returns its result.
-Steps = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 
 #: Maximum number of throttled calls in one loop iteration. Each, such as a WebSocket handshake, takes at most 0.5 ms.
 CALLS_MAX = 32
 
 
-async def run_in_steps(steps: Steps[T]) -> T:
+async def run_in_steps[T](steps: Steps[T]) -> T:
     """Run the generator to its end and return its result, yielding to the event loop between steps."""
     while True:
         try:
@@ -30,7 +27,7 @@ async def run_in_steps(steps: Steps[T]) -> T:
         await asyncio.sleep(0)
 
 
-def run_at_once(steps: Steps[T]) -> T:
+def run_at_once[T](steps: Steps[T]) -> T:
     """Run the generator to its end without yielding to the event loop, and return its result. Only for small work."""
     try:
         while True:

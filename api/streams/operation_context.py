@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from raftq.api.http.problems import Problem
 from raftq.api.http.request_schemas import Schema
@@ -10,8 +10,6 @@ from raftq.api.request import auth
 from raftq.api.request.context import RequestContext
 from raftq.api.streams.stream_writer import StreamWriter
 from raftq.queues.commands import Scope
-
-T = TypeVar("T")
 
 
 class OperationContext(RequestContext):
@@ -64,6 +62,6 @@ class OperationContext(RequestContext):
         finally:
             del waiting[callback]
 
-    async def decode(self, schema: Schema[T]) -> T:  # noqa: ARG002 - the operation is decoded
+    async def decode[T](self, schema: Schema[T]) -> T:  # noqa: ARG002 - the operation is decoded
         operation: T = self.operation
         return operation

@@ -8,7 +8,6 @@ import os
 import re
 from pathlib import Path
 from threading import Lock
-from typing import Generic, TypeVar
 
 import msgspec
 import structlog
@@ -20,12 +19,11 @@ _MAGIC = b"raftq history 1\n"
 _MAGIC_OF_ANY_VERSION = re.compile(rb"raftq history \d+\n")
 _CHECKSUM_BYTES = 8
 
-T = TypeVar("T", bound=msgspec.Struct)
 
 _log = structlog.get_logger("raftq.api")
 
 
-class MonitoringFile(Generic[T]):
+class MonitoringFile[T: msgspec.Struct]:
     """A file that stores one struct of type `kind`."""
 
     def __init__(self, path: Path, kind: type[T]) -> None:

@@ -20,7 +20,7 @@ from collections.abc import Callable
 from itertools import pairwise
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Final, Generic, Literal, NamedTuple, cast
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, cast
 
 import msgspec
 
@@ -32,7 +32,7 @@ from raftq.storage.environment import Environment
 from raftq.storage.errors import StorageError, StorageFailed
 from raftq.storage.log import Log
 from raftq.storage.log_format import SECTOR, Record
-from raftq.storage.writer_thread import Done, Item
+from raftq.storage.writer_thread import Done
 
 if TYPE_CHECKING:
     from raftq.storage.tables_reader import Transaction
@@ -292,7 +292,7 @@ class _PendingWrite(NamedTuple):
     stop: Callable[[], None]
 
 
-class SimWriter(Generic[Item]):
+class SimWriter[Item]:
     """Simulates a storage writer thread, which runs between two callbacks of the event loop or in the middle of one.
 
     The function `begin` writes a log record or a checkpoint without making it durable.

@@ -17,7 +17,7 @@ from asyncio.events import _set_running_loop
 from collections.abc import Callable, Coroutine, Generator
 from heapq import heappop, heappush
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from xxhash import xxh3_64
 
@@ -33,8 +33,6 @@ _STEP_SECONDS: Final = 0.002
 _SWITCH_POINTS_MAX: Final = 6
 #: Finished tasks are dropped when the list of tasks has doubled, and is longer than this.
 _TASKS_KEPT: Final = 64
-
-T = TypeVar("T")
 
 
 class Crashed(BaseException):
@@ -337,7 +335,7 @@ class NodeLoop(asyncio.AbstractEventLoop):
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
 
-    def create_task(
+    def create_task[T](
         self,
         coro: Coroutine[Any, Any, T] | Generator[Any, None, T],
         *,
@@ -363,7 +361,7 @@ class NodeLoop(asyncio.AbstractEventLoop):
                     self._on_error(error)
         self._tasks = [task for task in self._tasks if not task.done()]
 
-    def run_in_executor(  # type: ignore[override]
+    def run_in_executor[T](  # type: ignore[override]
         self, executor: Any, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
         """Run the whole function at one later point in simulated time, like an executor thread that this process

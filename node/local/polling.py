@@ -2,12 +2,9 @@
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-Value = TypeVar("Value")
 
 
-def wait_until(condition: Callable[[], Value | None], seconds: float, what: str) -> Value:
+def wait_until[Value](condition: Callable[[], Value | None], seconds: float, what: str) -> Value:
     """Call `condition` every 20 ms, and return its first truthy value.
 
     After `seconds`, raise a TimeoutError that names `what`.

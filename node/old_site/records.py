@@ -5,7 +5,7 @@ They are not part of the replicated state, so they outlast a re-seed, and releas
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 import structlog
@@ -13,8 +13,6 @@ import structlog
 from raftq.node.credentials import secret_file
 from raftq.replication.network.wire import Recovery
 from raftq.storage.fsync import sync_folder
-
-T = TypeVar("T")
 
 #: The recoveries from which the cluster descends, the oldest first.
 RECOVERIES: Final = "recoveries.json"
@@ -86,7 +84,7 @@ def _write(path: Path, content: bytes) -> None:
     sync_folder(path.parent)
 
 
-def _read(path: Path, kind: type[T]) -> T | None:
+def _read[T](path: Path, kind: type[T]) -> T | None:
     try:
         return msgspec.json.decode(path.read_bytes(), type=kind)
     except FileNotFoundError:

@@ -17,7 +17,7 @@ import os
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from xxhash import xxh3_64_intdigest
 
@@ -33,8 +33,6 @@ WINDOW: Final = 4
 PAUSE_SECONDS: Final = 1.0
 #: Size of one step of `delete_in_steps`.
 _DELETE_BYTES: Final = 16 * 1024 * 1024
-
-_T = TypeVar("_T")
 
 
 class Send(Protocol):
@@ -62,7 +60,7 @@ class ThreadTasks:
         task.add_done_callback(self._report_failure)
         return task
 
-    def track(self, work: Coroutine[Any, Any, _T]) -> asyncio.Task[_T]:
+    def track[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run `work` as a tracked task. Unlike with `start`, the caller handles its exceptions."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks[task] = None

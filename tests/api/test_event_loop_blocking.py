@@ -18,7 +18,7 @@ import threading
 from collections.abc import Callable, Coroutine, Iterator
 from pathlib import Path
 from time import thread_time
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 import aiohttp
 import msgspec
@@ -48,7 +48,6 @@ from tests.storage.data_folders import save
 
 pytestmark = pytest.mark.sweep
 
-T = TypeVar("T")
 
 #: Enough queues that a read of all of them is far more work than the steps of a scan.
 QUEUES = 2_500
@@ -110,7 +109,7 @@ class Apart:
         self._thread = threading.Thread(target=self.loop.run_forever)
         self._thread.start()
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(work, self.loop).result()
 
     def close(self) -> None:

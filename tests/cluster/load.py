@@ -9,7 +9,7 @@ import random
 import threading
 import time
 from collections.abc import Awaitable, Iterator, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from raftq.client.client import AsyncClient
 from raftq.client.connection.request_retries import Patience
@@ -20,8 +20,6 @@ from raftq.node.local.polling import wait_until
 QUEUE = "jobs"
 #: Leases do not expire. Only some messages are released or nacked.
 LEASE_SECONDS = 600.0
-
-Value = TypeVar("Value")
 
 
 class Known(NamedTuple):
@@ -135,7 +133,7 @@ class Load:
             elif how == "ack":
                 self.acked.add(Known(message.id, message.body))
 
-    async def _tried(self, kind: str, request: Awaitable[Value]) -> Value | None:
+    async def _tried[Value](self, kind: str, request: Awaitable[Value]) -> Value | None:
         """Return the answer, or None after a failure. An empty lease does not count as a success."""
         try:
             answer = await request

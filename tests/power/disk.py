@@ -11,7 +11,7 @@ import random
 import stat
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 #: Bytes that a disk writes as a unit.
 SECTOR = 512
@@ -183,9 +183,7 @@ class Disk:
         *above, name = _names(path)
         return self.folder("/".join(above)), name
 
-    Made = TypeVar("Made", File, Folder)
-
-    def _add(self, path: str, inode: Made) -> Made:
+    def _add[Made: (File, Folder)](self, path: str, inode: Made) -> Made:
         folder, name = self._place(path)
         if name in folder.entries:
             raise FileExistsError(17, path)

@@ -11,7 +11,7 @@ from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple
 from uuid import UUID
 
 import annotated_types
@@ -19,8 +19,6 @@ import pydantic
 from hypothesis import strategies as st
 from pydantic import BaseModel, ConfigDict, Field
 from typing_extensions import TypeAliasType, TypedDict
-
-T = TypeVar("T")
 
 
 class Size(enum.IntEnum):
@@ -164,7 +162,9 @@ class Tree:
     children: "list[Tree]" = Field(default_factory=list)
 
 
-class Page(BaseModel, Generic[T]):
+class Page[T](
+    BaseModel,
+):
     items: list[T]
 
 

@@ -4,7 +4,7 @@ All partitions of a queue pause together, so the token needs `consume` on all of
 its own messages. It is not refused, because the messages would then stay leased, and count a failure later.
 """
 
-from typing import TypeVar, cast
+from typing import cast
 
 from msgspec.structs import replace
 
@@ -13,11 +13,8 @@ from raftq.api.request import grants
 from raftq.api.request.context import RequestContext
 from raftq.requests import WORKER_PAUSE_SECONDS_MAX, ReleaseOperation, ReleaseRequest
 
-P = TypeVar("P")
-R = TypeVar("R", bound=ReleaseRequest | ReleaseOperation)
 
-
-def restrict(ctx: RequestContext, queue: str, payload: P) -> P:
+def restrict[P](ctx: RequestContext, queue: str, payload: P) -> P:
     """Return the payload of a settlement, with a delay in place of a pause that the token may not cause."""
     if (
         not isinstance(payload, ReleaseRequest | ReleaseOperation)
@@ -28,7 +25,7 @@ def restrict(ctx: RequestContext, queue: str, payload: P) -> P:
     return cast("P", delay_instead(payload))
 
 
-def delay_instead(payload: R) -> R:
+def delay_instead[R: ReleaseRequest | ReleaseOperation](payload: R) -> R:
     """Return a release that delays its own messages for the length of its pause, and pauses nothing."""
     delay_seconds = max(payload.delay_seconds or 0, min(payload.pause_seconds or 0, WORKER_PAUSE_SECONDS_MAX))
     return replace(payload, delay_seconds=delay_seconds, pause_seconds=None)

@@ -14,10 +14,9 @@ from raftq.replication import commands, entries
 from raftq.replication.proposals import LocalProposal
 from raftq.replication.raft.journal import REGULAR
 from raftq.replication.raft_replica import RaftReplica
-from raftq.replication.replica import View
 
 
-class CheckedReplica(RaftReplica[View]):
+class CheckedReplica[View](RaftReplica[View]):
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
         self._apply_unchecked = self._applier.apply_entry

@@ -6,7 +6,6 @@ send when it completes.
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import TypeVar
 
 from raftq.queues import keys, records
 from raftq.queues.features import message_options
@@ -36,8 +35,6 @@ from raftq.queues.features.batches.purged_steps import PURGED_STEPS
 from raftq.queues.features.message_options import FollowUp
 from raftq.queues.invariants import raise_invariant_broken
 from raftq.replication.state_machine import Tables
-
-T = TypeVar("T")
 
 
 def expected_timers(txn: Tables) -> Iterator[tuple[int, bytes]]:
@@ -192,5 +189,5 @@ def _has_failure_message(then: list[FollowUp]) -> bool:
     )
 
 
-def _table(txn: Tables, table: bytes, decode: Callable[[bytes], T]) -> Iterator[tuple[bytes, T]]:
+def _table[T](txn: Tables, table: bytes, decode: Callable[[bytes], T]) -> Iterator[tuple[bytes, T]]:
     return ((key, decode(value)) for key, value in txn.scan(table, table + b"\xff" * 32))

@@ -1,7 +1,7 @@
 """Gives `raftq.worker` access to the private members of a client. Programs do not use these functions."""
 
 from collections.abc import Callable, Coroutine, Mapping
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from raftq.client.client import AsyncClient
 from raftq.client.connection.api_request import ApiRequest
@@ -17,8 +17,6 @@ from raftq.client.sync import Client
 if TYPE_CHECKING:
     from raftq.client.producing.job_poller import ChainPoller, JobPoller
 
-T = TypeVar("T")
-
 
 def patience_of(client: AsyncClient) -> Patience:
     return client._patience or Patience()
@@ -28,12 +26,12 @@ def codec_of(client: AsyncClient) -> Codec | None:
     return client._coding.codec
 
 
-def call(client: Client, operation: Callable[[AsyncClient], Coroutine[Any, Any, T]]) -> T:
+def call[T](client: Client, operation: Callable[[AsyncClient], Coroutine[Any, Any, T]]) -> T:
     """Run the operation in the client's background thread, and wait for its result."""
     return client._call(operation)
 
 
-def acall(client: Client, operation: Callable[[AsyncClient], Coroutine[Any, Any, T]]) -> Coroutine[Any, Any, T]:
+def acall[T](client: Client, operation: Callable[[AsyncClient], Coroutine[Any, Any, T]]) -> Coroutine[Any, Any, T]:
     """Like `call`, for a task of another event loop."""
     return client._acall(operation)
 
@@ -92,6 +90,6 @@ async def raise_limits(client: AsyncClient, queue: str, limits: Mapping[str, Any
     return await client._raise_limits(queue, limits)
 
 
-async def exchange(client: AsyncClient, request: ApiRequest, kind: type[T], body: Any) -> T:
+async def exchange[T](client: AsyncClient, request: ApiRequest, kind: type[T], body: Any) -> T:
     """Send a request for which the client has no method, and decode its response as `kind`."""
     return await client._exchange(request, kind, body)

@@ -7,7 +7,7 @@ JSON instead of msgpack.
 
 from base64 import b64decode
 from collections.abc import Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -18,15 +18,13 @@ from raftq.client.errors import OutcomeUnknown
 from raftq.client.models import Leased, LeasedMessage, Message, Page
 from raftq.client.settings import ScheduleState
 
-T = TypeVar("T")
-
 JSON = "application/json"
 
 
 class JsonTextClient(AsyncClient):
     """Accepts `JsonText` as a message body, and returns all bodies other than strings and bytes as `JsonText`."""
 
-    async def _exchange(self, request: ApiRequest, kind: type[T], value: Any = None) -> T:
+    async def _exchange[T](self, request: ApiRequest, kind: type[T], value: Any = None) -> T:
         if value is not None:
             try:
                 request = request._replace(body=msgspec.msgpack.encode(value))

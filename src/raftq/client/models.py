@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from copy import copy
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
 
 import msgspec
 
@@ -123,10 +123,7 @@ class NewMessage(MessageFields, omit_defaults=True, repr_omit_defaults=True, kw_
             self.body = _copy_of(self.body)
 
 
-_M = TypeVar("_M", bound=NewMessage)
-
-
-def with_fields(message: _M, **fields: Any) -> _M:
+def with_fields[M: NewMessage](message: M, **fields: Any) -> M:
     """Like `structs.replace`, but neither validate the options nor copy the body again."""
     changed = copy(message)
     for name, value in fields.items():

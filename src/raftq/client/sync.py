@@ -76,7 +76,7 @@ from raftq.client.operations.archive import (
     ArchivePage,
     ArchiveSettings,
 )
-from raftq.client.operations.base import Consistency, T
+from raftq.client.operations.base import Consistency
 from raftq.client.operations.replays import ReplayProgress, UndoProgress
 from raftq.client.operations.signals import SignalOutcome
 from raftq.client.operations.stream import Stream, Subscription
@@ -515,7 +515,7 @@ class Client(SyncClient[AsyncClient]):
         """
         return self._loop.run(self._wrapped.end_leases(queue, ids=evaluated(ids), group=group, worker=worker))
 
-    def read(self, path: str, kind: type[T]) -> T:
+    def read[T](self, path: str, kind: type[T]) -> T:
         """Send a GET request for any `path` of the API, and decode the response as the type `kind`.
 
         Example::

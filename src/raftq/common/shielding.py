@@ -1,12 +1,9 @@
 """Awaits a task that must outlive the cancellation of its caller, and whose failure is not a defect."""
 
 import asyncio
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-async def shield(task: asyncio.Future[T]) -> T:
+async def shield[T](task: asyncio.Future[T]) -> T:
     """Like `asyncio.shield`, but leave the task's exception to its other callers if this caller is cancelled.
 
     Since Python 3.14, `asyncio.shield` logs that exception as an error, even if another caller handles it.

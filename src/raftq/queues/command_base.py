@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import cache, reduce
 from hashlib import blake2b
 from operator import or_
-from typing import Any, ClassVar, NamedTuple, TypeVar
+from typing import Any, ClassVar, NamedTuple
 
 import msgspec
 
@@ -160,10 +160,10 @@ HANDLER_SPECS: dict[type[Any], HandlerSpec] = {}
 #: too low.
 HANDLERS: dict[type[Any], Handler] = {}
 
-H = TypeVar("H", bound=Callable[..., Any])
 
-
-def handles(*kinds: type[Any], weight: Weight | int = 32, accepts_partitioned: bool = False) -> Callable[[H], H]:
+def handles[H: Callable[..., Any]](
+    *kinds: type[Any], weight: Weight | int = 32, accepts_partitioned: bool = False
+) -> Callable[[H], H]:
     """Decorator that registers a function as the handler of these command types."""
 
     def declare(handler: H) -> H:

@@ -5,7 +5,7 @@ single messages need attention, for example duplicates. A command is validated c
 """
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from raftq.queues import dedup, keys, message_format
 from raftq.queues.command_base import (
@@ -27,7 +27,6 @@ from raftq.replication.state_machine import Meta
 
 #: Where a new message was stored: (priority, sequence number, whether it is a duplicate).
 StoredPosition = tuple[int, int, bool]
-Item = TypeVar("Item")
 
 DEFAULTS = QueueSettings()
 
@@ -332,7 +331,7 @@ def _put_parts(
     return positions, in_request_order(parts, queue_numbers)
 
 
-def in_request_order(parts: list[EnqueuePart], items: list[Item]) -> list[Item]:
+def in_request_order[Item](parts: list[EnqueuePart], items: list[Item]) -> list[Item]:
     """Reorder `items`, one for each message, into the order in which the client sent the messages.
 
     The request was split into `parts` by priority and delay, and `items` is in the order of these parts.

@@ -1,7 +1,7 @@
 """The state that command handlers work on: the core's tables, and one instance of each feature."""
 
 from collections.abc import Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -18,8 +18,6 @@ from raftq.queues.timer_index import TimerIndex
 from raftq.queues.timer_turns import TimerTurns
 from raftq.queues.waiting_messages import WaitingMessages
 from raftq.replication.state_machine import Tables
-
-F = TypeVar("F")
 
 
 class LastLease(msgspec.Struct, gc=False, frozen=True):
@@ -115,7 +113,7 @@ class State:
         for feature in self.hooks.features:
             feature.after_create(queue)
 
-    def component(self, kind: type[F]) -> F:
+    def component[F](self, kind: type[F]) -> F:
         """Return the single instance of a feature or helper class, and create it on first use."""
         instance: F | None = self._components.get(kind)
         if instance is None:

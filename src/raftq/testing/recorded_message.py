@@ -3,7 +3,7 @@
 import sys
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from copy import deepcopy
-from typing import Any, ClassVar, NoReturn, TypeVar, cast
+from typing import Any, ClassVar, NoReturn, cast
 
 import msgspec
 
@@ -23,8 +23,6 @@ from raftq.worker.delivery import HandlerDelivery
 from raftq.worker.job_state import attach_job
 from raftq.worker.task_function import TaskFunction
 from raftq.worker.worker_loop import WorkerLoop
-
-T = TypeVar("T")
 
 NEEDS_A_NODE = "use the fixture raftq_server or raftq.testing.Server, which start a node"
 
@@ -49,7 +47,7 @@ class RecordedMessage(MessageFields, kw_only=True, forbid_unknown_fields=True):
     #: "always" after a batch, unless it was cancelled or not closed in time.
     when: When | None = None
 
-    def run(
+    def run[T](
         self,
         handler: Callable[..., T],
         *,

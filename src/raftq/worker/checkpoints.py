@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, overload
 
 import msgspec
 
@@ -29,8 +29,6 @@ from raftq.worker.threads.thread_pool import LAZY, has_type, name_of
 if TYPE_CHECKING:
     from raftq.worker.arguments.checkpoint_results import ResultType
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _CURE = (
     "If the job does not need the result, use checkpoint_call. Otherwise let the function return a small JSON value, "
@@ -41,7 +39,7 @@ _NONE = msgspec.msgpack.encode(None)
 _log = Log("raftq.worker")
 
 
-def checkpoint(name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+def checkpoint[**P, T](name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
     """Call the function and save its result with the current job's message. In a later attempt of the job, return the
     saved result without calling the function. Outside of a job, only call the function.
 
@@ -69,7 +67,7 @@ def checkpoint(name: str, function: Callable[P, T], /, *args: P.args, **kwargs: 
     return result
 
 
-def checkpoint_call(name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
+def checkpoint_call[**P](name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
     """Like `checkpoint`, for a call whose result the job does not need. It saves only that the call was made.
 
     Args:
@@ -85,9 +83,11 @@ def checkpoint_call(name: str, function: Callable[P, object], /, *args: P.args, 
 
 
 @overload
-async def acheckpoint(name: str, function: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+async def acheckpoint[**P, T](
+    name: str, function: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
+) -> T: ...
 @overload
-async def acheckpoint(name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+async def acheckpoint[**P, T](name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
 async def acheckpoint(name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     """Like `checkpoint`, for async code. Several checkpoints of a job may run concurrently.
 
@@ -103,7 +103,7 @@ async def acheckpoint(name: str, function: Callable[..., Any], /, *args: Any, **
     return await _run_async(_Checkpoint(name, function, needs_result=True), args, kwargs)
 
 
-async def acheckpoint_call(name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
+async def acheckpoint_call[**P](name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
     """Like `checkpoint_call`, for async code.
 
     Args:

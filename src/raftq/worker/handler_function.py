@@ -2,7 +2,7 @@
 
 from collections.abc import Coroutine, Iterable, Mapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Protocol, TypedDict, Unpack, overload
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.models import Attribute, BatchName, EnqueuedMessage, NextMessage, Then
@@ -11,26 +11,20 @@ from raftq.client.producing.watch import JobWatch
 from raftq.client.sync import SyncDelivery
 from raftq.requests import DedupUntil, When
 
-P = ParamSpec("P")
-B = TypeVar("B")
-R_co = TypeVar("R_co", covariant=True)
-A_contra = TypeVar("A_contra", contravariant=True)
-B_contra = TypeVar("B_contra", contravariant=True)
 
-
-class _NoArgs(Protocol[R_co]):
+class _NoArgs[R_co](Protocol):
     def __call__(self) -> R_co: ...
 
 
-class _OneArg(Protocol[A_contra, R_co]):
+class _OneArg[A_contra, R_co](Protocol):
     def __call__(self, first: A_contra, /) -> R_co: ...
 
 
-class _TwoArgs(Protocol[A_contra, B_contra, R_co]):
+class _TwoArgs[A_contra, B_contra, R_co](Protocol):
     def __call__(self, first: A_contra, second: B_contra, /) -> R_co: ...
 
 
-class _Returning(Protocol[R_co]):
+class _Returning[R_co](Protocol):
     def __call__(self, *args: Any, **kwargs: Any) -> R_co: ...
 
 
@@ -50,7 +44,7 @@ if TYPE_CHECKING:
 
 
 _AsyncResult = Coroutine[Any, Any, Any]
-_Bodies = Iterable[B | NextMessage]
+type _Bodies[B] = Iterable[B | NextMessage]
 
 
 class BulkOptions(TypedDict, total=False):
@@ -87,7 +81,7 @@ class NextOptions(Options, total=False):
     when: When | None
 
 
-class HandlerFunction(Protocol[P, R_co]):
+class HandlerFunction[**P, R_co](Protocol):
     """The function that `Worker.handler` decorates, with additional methods such as `enqueue` and `result`. Any
     program that imports the function can call these methods.
 
@@ -115,11 +109,11 @@ class HandlerFunction(Protocol[P, R_co]):
         ...
 
     @overload
-    def results(  # type: ignore[overload-overlap] # the first one that fits counts
+    def results[B](  # type: ignore[overload-overlap] # the first one that fits counts
         self: _Returning[Coroutine[Any, Any, B]], message_ids: Sequence[str], /, *, wait_seconds: float = 0.0
     ) -> Coroutine[Any, Any, list[B]]: ...
     @overload
-    def results(self: _Returning[B], message_ids: Sequence[str], /, *, wait_seconds: float = 0.0) -> list[B]:
+    def results[B](self: _Returning[B], message_ids: Sequence[str], /, *, wait_seconds: float = 0.0) -> list[B]:
         """Wait for the results of many messages, and return them in the order of their ids.
 
         For the first message without a result, raises the same error as `result`. Use the client's `jobs` method to
@@ -132,22 +126,22 @@ class HandlerFunction(Protocol[P, R_co]):
         ...
 
     @overload
-    async def aresult(
+    async def aresult[B](
         self: _Returning[Coroutine[Any, Any, B]], message_id: str, /, *, wait_seconds: float = 0.0
     ) -> B: ...
     @overload
-    async def aresult(self: _Returning[B], message_id: str, /, *, wait_seconds: float = 0.0) -> B:
+    async def aresult[B](self: _Returning[B], message_id: str, /, *, wait_seconds: float = 0.0) -> B:
         """Like `result`, with the same `message_id` and `wait_seconds`, for async code such as a view. Await it whether
         or not the handler is async. It occupies no thread while it waits.
         """
         ...
 
     @overload
-    async def aresults(
+    async def aresults[B](
         self: _Returning[Coroutine[Any, Any, B]], message_ids: Sequence[str], /, *, wait_seconds: float = 0.0
     ) -> list[B]: ...
     @overload
-    async def aresults(self: _Returning[B], message_ids: Sequence[str], /, *, wait_seconds: float = 0.0) -> list[B]:
+    async def aresults[B](self: _Returning[B], message_ids: Sequence[str], /, *, wait_seconds: float = 0.0) -> list[B]:
         """Like `results`, with the same `message_ids` and `wait_seconds`, for async code. Await it whether or not the
         handler is async.
         """
@@ -216,11 +210,11 @@ class HandlerFunction(Protocol[P, R_co]):
     @overload
     def message(self: _OneArg[_AnyDelivery, Any], body: Any = None, **options: Unpack[NextOptions]) -> NextMessage: ...
     @overload
-    def message(self: _TwoArgs[_AnyDelivery, B, Any], body: B, **options: Unpack[NextOptions]) -> NextMessage: ...
+    def message[B](self: _TwoArgs[_AnyDelivery, B, Any], body: B, **options: Unpack[NextOptions]) -> NextMessage: ...
     @overload
-    def message(self: _TwoArgs[B, _AnyDelivery, Any], body: B, **options: Unpack[NextOptions]) -> NextMessage: ...
+    def message[B](self: _TwoArgs[B, _AnyDelivery, Any], body: B, **options: Unpack[NextOptions]) -> NextMessage: ...
     @overload
-    def message(self: _OneArg[B, Any], body: B, **options: Unpack[NextOptions]) -> NextMessage:
+    def message[B](self: _OneArg[B, Any], body: B, **options: Unpack[NextOptions]) -> NextMessage:
         """Return a message for the function without sending it: for `then`, a schedule, a transaction or
         `enqueue_many`.
 
@@ -239,21 +233,25 @@ class HandlerFunction(Protocol[P, R_co]):
         self: _OneArg[Delivery, _AsyncResult], body: Any = None, **options: Unpack[Options]
     ) -> AwaitableMessage: ...
     @overload
-    def enqueue(self: _TwoArgs[Delivery, B, _AsyncResult], body: B, **options: Unpack[Options]) -> AwaitableMessage: ...
+    def enqueue[B](
+        self: _TwoArgs[Delivery, B, _AsyncResult], body: B, **options: Unpack[Options]
+    ) -> AwaitableMessage: ...
     @overload
-    def enqueue(self: _TwoArgs[B, Delivery, _AsyncResult], body: B, **options: Unpack[Options]) -> AwaitableMessage: ...
+    def enqueue[B](
+        self: _TwoArgs[B, Delivery, _AsyncResult], body: B, **options: Unpack[Options]
+    ) -> AwaitableMessage: ...
     @overload
-    def enqueue(self: _OneArg[B, _AsyncResult], body: B, **options: Unpack[Options]) -> AwaitableMessage: ...
+    def enqueue[B](self: _OneArg[B, _AsyncResult], body: B, **options: Unpack[Options]) -> AwaitableMessage: ...
     @overload
     def enqueue(self: _NoArgs[Any], **options: Unpack[Options]) -> EnqueuedMessage: ...
     @overload
     def enqueue(self: _OneArg[_AnyDelivery, Any], body: Any = None, **options: Unpack[Options]) -> EnqueuedMessage: ...
     @overload
-    def enqueue(self: _TwoArgs[_AnyDelivery, B, Any], body: B, **options: Unpack[Options]) -> EnqueuedMessage: ...
+    def enqueue[B](self: _TwoArgs[_AnyDelivery, B, Any], body: B, **options: Unpack[Options]) -> EnqueuedMessage: ...
     @overload
-    def enqueue(self: _TwoArgs[B, _AnyDelivery, Any], body: B, **options: Unpack[Options]) -> EnqueuedMessage: ...
+    def enqueue[B](self: _TwoArgs[B, _AnyDelivery, Any], body: B, **options: Unpack[Options]) -> EnqueuedMessage: ...
     @overload
-    def enqueue(self: _OneArg[B, Any], body: B, **options: Unpack[Options]) -> EnqueuedMessage:
+    def enqueue[B](self: _OneArg[B, Any], body: B, **options: Unpack[Options]) -> EnqueuedMessage:
         """Enqueue a message for the function. When this returns, a majority of the nodes has it on disk.
 
         Call it in plain code, whether or not the function is async. In async code, await `aenqueue` instead: inside an
@@ -278,15 +276,15 @@ class HandlerFunction(Protocol[P, R_co]):
         self: _OneArg[_AnyDelivery, Any], body: Any = None, **options: Unpack[Options]
     ) -> EnqueuedMessage: ...
     @overload
-    async def aenqueue(
+    async def aenqueue[B](
         self: _TwoArgs[_AnyDelivery, B, Any], body: B, **options: Unpack[Options]
     ) -> EnqueuedMessage: ...
     @overload
-    async def aenqueue(
+    async def aenqueue[B](
         self: _TwoArgs[B, _AnyDelivery, Any], body: B, **options: Unpack[Options]
     ) -> EnqueuedMessage: ...
     @overload
-    async def aenqueue(self: _OneArg[B, Any], body: B, **options: Unpack[Options]) -> EnqueuedMessage:
+    async def aenqueue[B](self: _OneArg[B, Any], body: B, **options: Unpack[Options]) -> EnqueuedMessage:
         """Like `enqueue`, with the same `body` and `options`, for async code such as a view. Await it whether or
         not the handler is async.
         """
@@ -301,15 +299,15 @@ class HandlerFunction(Protocol[P, R_co]):
         self: _OneArg[Delivery, _AsyncResult], bodies: Iterable[Any], **options: Unpack[EnqueueManyOptions]
     ) -> AwaitableMessages: ...
     @overload
-    def enqueue_many(
+    def enqueue_many[B](
         self: _TwoArgs[Delivery, B, _AsyncResult], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
     ) -> AwaitableMessages: ...
     @overload
-    def enqueue_many(
+    def enqueue_many[B](
         self: _TwoArgs[B, Delivery, _AsyncResult], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
     ) -> AwaitableMessages: ...
     @overload
-    def enqueue_many(
+    def enqueue_many[B](
         self: _OneArg[B, _AsyncResult], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
     ) -> AwaitableMessages: ...
     @overload
@@ -321,15 +319,15 @@ class HandlerFunction(Protocol[P, R_co]):
         self: _OneArg[_AnyDelivery, Any], bodies: Iterable[Any], **options: Unpack[EnqueueManyOptions]
     ) -> list[EnqueuedMessage]: ...
     @overload
-    def enqueue_many(
+    def enqueue_many[B](
         self: _TwoArgs[_AnyDelivery, B, Any], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
     ) -> list[EnqueuedMessage]: ...
     @overload
-    def enqueue_many(
+    def enqueue_many[B](
         self: _TwoArgs[B, _AnyDelivery, Any], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
     ) -> list[EnqueuedMessage]: ...
     @overload
-    def enqueue_many(
+    def enqueue_many[B](
         self: _OneArg[B, Any], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
     ) -> list[EnqueuedMessage]:
         """Atomically enqueue one message per body, in one request. In async code, await `aenqueue_many` instead.
@@ -351,15 +349,15 @@ class HandlerFunction(Protocol[P, R_co]):
         self: _OneArg[_AnyDelivery, Any], bodies: Iterable[Any], **options: Unpack[EnqueueManyOptions]
     ) -> list[EnqueuedMessage]: ...
     @overload
-    async def aenqueue_many(
+    async def aenqueue_many[B](
         self: _TwoArgs[_AnyDelivery, B, Any], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
     ) -> list[EnqueuedMessage]: ...
     @overload
-    async def aenqueue_many(
+    async def aenqueue_many[B](
         self: _TwoArgs[B, _AnyDelivery, Any], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
     ) -> list[EnqueuedMessage]: ...
     @overload
-    async def aenqueue_many(
+    async def aenqueue_many[B](
         self: _OneArg[B, Any], bodies: _Bodies[B], **options: Unpack[EnqueueManyOptions]
     ) -> list[EnqueuedMessage]:
         """Like `enqueue_many`, with the same `bodies` and `options`, for async code. Await it whether or not the

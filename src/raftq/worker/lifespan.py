@@ -19,19 +19,18 @@ from contextlib import (
 )
 from contextvars import copy_context
 from functools import partial
-from typing import Any, Generic, Protocol, TypeVar, overload
+from typing import Any, Protocol, overload
 
 from raftq.client.blocking.background_loop import BackgroundLoop
 from raftq.client.log import Log
 from raftq.worker.threads.thread_pool import Escaped, ThreadPool, cancel_and_wait, name_of
 
-T = TypeVar("T")
 Hook = Callable[[], Any]
 
 _log = Log("raftq.worker")
 
 
-class Lifespan(Generic[T]):
+class Lifespan[T]:
     """A shared resource of a worker, as `Worker.lifespan` returns it. Handlers read its `value`."""
 
     def __init__(self, function: Callable[[], Any], *, process: bool = False) -> None:
@@ -113,13 +112,13 @@ class LifespanDecorator(Protocol):
     """What `Worker.lifespan` returns if it is called with options."""
 
     @overload
-    def __call__(self, function: Callable[[], AsyncIterator[T]], /) -> Lifespan[T]: ...
+    def __call__[T](self, function: Callable[[], AsyncIterator[T]], /) -> Lifespan[T]: ...
     @overload
-    def __call__(self, function: Callable[[], Iterator[T]], /) -> Lifespan[T]: ...
+    def __call__[T](self, function: Callable[[], Iterator[T]], /) -> Lifespan[T]: ...
     @overload
-    def __call__(self, function: Callable[[], AbstractContextManager[T]], /) -> Lifespan[T]: ...
+    def __call__[T](self, function: Callable[[], AbstractContextManager[T]], /) -> Lifespan[T]: ...
     @overload
-    def __call__(self, function: Callable[[], AbstractAsyncContextManager[T]], /) -> Lifespan[T]: ...
+    def __call__[T](self, function: Callable[[], AbstractAsyncContextManager[T]], /) -> Lifespan[T]: ...
 
 
 class LifespanRunner:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol, cast, overload
 
 from raftq.client import internals
 from raftq.client.client import AsyncClient
@@ -23,9 +23,6 @@ from raftq.worker.enqueuing.worker_client import WorkerClient, refuse_options
 if TYPE_CHECKING:  # only programs with tasks need it
     from raftq.worker.tasks.definition import TaskDefinition
 
-T = TypeVar("T")
-R_co = TypeVar("R_co", covariant=True)
-J = TypeVar("J", bound="TaskJob[Any]")
 
 WITHOUT_OUTBOX = (
     "To send it at once, write task.using(outbox=False).enqueue(...), or enqueue it in transaction.on_commit()"
@@ -78,7 +75,7 @@ def definition_of(task: _Task) -> TaskDefinition:
 
 
 @dataclass(unsafe_hash=True)
-class TaskJob(Generic[R_co]):
+class TaskJob[R_co]:
     """One enqueued call of a task. `task.job(id)` returns it again, also in another process.
 
     Example::
@@ -103,7 +100,7 @@ class TaskJob(Generic[R_co]):
         return definition_of(self._task).client
 
     @overload
-    def result(self: TaskJob[Coroutine[Any, Any, T]], *, wait_seconds: float = 0.0) -> T: ...
+    def result[T](self: TaskJob[Coroutine[Any, Any, T]], *, wait_seconds: float = 0.0) -> T: ...
     @overload
     def result(self, *, wait_seconds: float = 0.0) -> R_co: ...
     @overload
@@ -133,7 +130,7 @@ class TaskJob(Generic[R_co]):
         return self._client.result_in_a_thread(self.queue, read, self.id, wait_seconds=wait_seconds, **unknown)
 
     @overload
-    async def aresult(self: TaskJob[Coroutine[Any, Any, T]], *, wait_seconds: float = 0.0) -> T: ...
+    async def aresult[T](self: TaskJob[Coroutine[Any, Any, T]], *, wait_seconds: float = 0.0) -> T: ...
     @overload
     async def aresult(self, *, wait_seconds: float = 0.0) -> R_co: ...
     @overload
@@ -339,7 +336,7 @@ class TaskJob(Generic[R_co]):
             raise AttributeError(f"a job has no attribute {name!r}{advice}", name=name, obj=self)
 
 
-def bound_to(task: _Task, job: J) -> J:
+def bound_to[J: TaskJob[Any]](task: _Task, job: J) -> J:
     """Return the job, which now reaches the cluster through this task."""
     job._task = task  # noqa: SLF001 - a class of this file
     return job

@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequenc
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, nullcontext
 from functools import cached_property, partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, cast, overload
 from weakref import WeakValueDictionary
 
 from msgspec import UNSET
@@ -61,11 +61,6 @@ if TYPE_CHECKING:
     from raftq.worker.processes.worker_import import ChildProgram, WorkerLocation
     from raftq.worker.running.run_loop import WorkerRun
 
-P = ParamSpec("P")
-R = TypeVar("R")
-M = TypeVar("M", bound=Middleware)
-S = TypeVar("S", bound=ScheduledFunction)
-H = TypeVar("H", bound=Callable[[], Any])
 
 _log = Log("raftq.worker")
 #: All workers of this program, by their `id`.
@@ -234,7 +229,7 @@ class Worker:
         self._client.uses_outbox = outbox is None
 
     @overload
-    def task(self, function: Callable[P, R], /) -> TaskFunction[P, R]: ...
+    def task[**P, R](self, function: Callable[P, R], /) -> TaskFunction[P, R]: ...
     @overload
     def task(
         self,
@@ -325,7 +320,7 @@ class Worker:
         defaults = call_options.merged_options("task", {}, of_messages)
         call_options.refuse_early_expiry(defaults)
 
-        def register(function: Callable[P, R], /) -> TaskFunction[P, R]:
+        def register[**P, R](function: Callable[P, R], /) -> TaskFunction[P, R]:
             signature = TaskSignature(declaration.task_name(function, name), function, calling_frame().f_locals)
             handlers = {
                 each: declaration.create_handler(function, signature, each, own, self._defaults)
@@ -340,7 +335,7 @@ class Worker:
 
         return register if function is None else register(function)
 
-    def handler(
+    def handler[**P, R](
         self,
         queue: str,
         *,
@@ -465,7 +460,7 @@ class Worker:
         create_handler = partial(BulkHandler, size=size, wait_seconds=wait_seconds, middleware=middleware)
         return cast("BulkDecorator", self._decorator(create_handler, queue, options, outbox))
 
-    def _decorator(
+    def _decorator[**P, R](
         self, create_handler: Callable[..., Handler], queue: str, options: HandlerOptions, outbox: Literal[False] | None
     ) -> Callable[[Callable[P, R]], HandlerFunction[P, R]]:
         """Return the decorator that registers a handler with these options."""
@@ -509,7 +504,7 @@ class Worker:
         neighbours = [worker for worker in all_workers() if worker is not self and worker.urls == self.urls]
         return [binding for worker in neighbours for binding in worker._bindings]  # noqa: SLF001 - this class
 
-    def schedule(
+    def schedule[S: ScheduledFunction](
         self,
         name: str,
         *,
@@ -555,7 +550,7 @@ class Worker:
 
         return DeclaredSchedules(self._client)
 
-    def middleware(self, function: M) -> M:
+    def middleware[M: Middleware](self, function: M) -> M:
         """Register a middleware, which is called around every handler. The first middleware is outermost.
 
         Args:
@@ -580,7 +575,7 @@ class Worker:
         self._middlewares.append(function)
         return function
 
-    def on_start(self, function: H) -> H:
+    def on_start[H: Callable[[], Any]](self, function: H) -> H:
         """Register a hook that is called before the first message is leased. If the hook raises, `run` fails.
 
         Args:
@@ -598,7 +593,7 @@ class Worker:
         self._on_start.append(function)
         return function
 
-    def on_stop(self, function: H) -> H:
+    def on_stop[H: Callable[[], Any]](self, function: H) -> H:
         """Register a hook that is called after the last message, even if an `on_start` hook or another `on_stop`
         hook raised.
 
@@ -610,13 +605,13 @@ class Worker:
         return function
 
     @overload
-    def lifespan(self, function: Callable[[], AsyncIterator[R]]) -> Lifespan[R]: ...
+    def lifespan[R](self, function: Callable[[], AsyncIterator[R]]) -> Lifespan[R]: ...
     @overload
-    def lifespan(self, function: Callable[[], Iterator[R]]) -> Lifespan[R]: ...
+    def lifespan[R](self, function: Callable[[], Iterator[R]]) -> Lifespan[R]: ...
     @overload
-    def lifespan(self, function: Callable[[], AbstractContextManager[R]]) -> Lifespan[R]: ...
+    def lifespan[R](self, function: Callable[[], AbstractContextManager[R]]) -> Lifespan[R]: ...
     @overload
-    def lifespan(self, function: Callable[[], AbstractAsyncContextManager[R]]) -> Lifespan[R]: ...
+    def lifespan[R](self, function: Callable[[], AbstractAsyncContextManager[R]]) -> Lifespan[R]: ...
     @overload
     def lifespan(self, *, process: bool = False) -> LifespanDecorator: ...
     def lifespan(

@@ -6,13 +6,11 @@ import threading
 from collections.abc import Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from raftq.client.blocking.background_loop import WAKE_SECONDS
 from raftq.client.blocking.sync_base import BLOCKED_SECONDS_MIN, LoopThread
 from raftq.client.errors import OutcomeUnknown
-
-T = TypeVar("T")
 
 _WORKER_ENDED = "the worker has ended, and its messages were released"
 
@@ -34,7 +32,7 @@ class WorkerLoop(LoopThread):
         """Whether the caller is running in the event loop's own thread."""
         return threading.get_ident() == self._thread and os.getpid() == self._process
 
-    def run(self, coroutine: Coroutine[Any, Any, T], _on_unclaimed: object = None) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T], _on_unclaimed: object = None) -> T:
         if self.is_current_thread and not self._worker_loop.is_closed():
             coroutine.close()
             raise RuntimeError(
@@ -58,10 +56,10 @@ class WorkerLoop(LoopThread):
                     raise RuntimeError(_WORKER_ENDED) from None
         return future.result()
 
-    async def arun(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def arun[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         return await asyncio.wrap_future(self._submit(coroutine))
 
-    def _submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+    def _submit[T](self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         if os.getpid() != self._process:
             coroutine.close()
             raise RuntimeError("a delivery can be settled only in the process of its worker")

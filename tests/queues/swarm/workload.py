@@ -2,15 +2,13 @@
 
 from collections.abc import Callable, Sequence
 from random import Random
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from raftq.queues.commands import Command, DeliveredMessage, RequestKey
 from raftq.queues.repeated_requests import sdk_request_id
 from raftq.queues.replies import Enqueued, Leased, Refused
 from raftq.queues.views.view import Delivery, View
 from tests.queues.swarm.replicas import Replicas
-
-T = TypeVar("T")
 
 
 class HeldLease(NamedTuple):
@@ -56,14 +54,14 @@ class Workload:
             self._rates[feature] = self.pick(0, 0, 0, 0.1, 0.4, 0.95)
         return self.random.random() < self._rates[feature]
 
-    def maybe(self, feature: str, *values: T) -> T | None:
+    def maybe[T](self, feature: str, *values: T) -> T | None:
         """Return one of the values if the feature is used this time."""
         return self.pick(*values) if self.uses(feature) else None
 
-    def pick(self, *values: T) -> T:
+    def pick[T](self, *values: T) -> T:
         return self.random.choice(values)
 
-    def recent(self, values: Sequence[T], count: int) -> T:
+    def recent[T](self, values: Sequence[T], count: int) -> T:
         return self.random.choice(values[-count:])
 
     def queue(self) -> str:

@@ -4,7 +4,7 @@ import json
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, TypeVar, get_args
+from typing import Any, get_args
 
 import msgspec
 
@@ -25,8 +25,6 @@ from raftq.queues import message_format
 from raftq.queues.features.schedules.schedules import SCHEDULE_BYTES_MAX, TICK_ATTRIBUTES
 from raftq.queues.features.topics import filters
 from raftq.requests import ArchiveMode
-
-T = TypeVar("T")
 
 _TOP_KEYS = ("name", "prefix", "queues", "topics", "schedules")
 _MESSAGE_KEYS = (*MESSAGE_KEYS, "body_json")
@@ -198,7 +196,7 @@ class Declarations:
             json.dumps(value, allow_nan=False, default=_refuse_date)
         return encode_json(value)
 
-    def _decode(self, path: KeyPath, fields: Table, kind: type[T]) -> T:
+    def _decode[T](self, path: KeyPath, fields: Table, kind: type[T]) -> T:
         for key, value in fields.items():
             self._json((*path, key), value)
         try:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from raftq.api.routes.group_limit_advice import move_advice
 from raftq.cli.apply import changes, values
@@ -38,8 +38,6 @@ from raftq.queues.features.topics.topics import SUBSCRIPTIONS_MAX
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
-
-T = TypeVar("T")
 
 
 async def make_plan(declared: Declarations, client: AsyncClient) -> Plan:
@@ -381,7 +379,7 @@ class _Planner:
         next_run = datetime.fromtimestamp(next_ms / 1000, cron_syntax.load_zone(zone))
         return expression, [f"next run {next_run:%Y-%m-%d %H:%M} {zone}"]
 
-    async def _list(self, method: Callable[..., Awaitable[T]]) -> T:
+    async def _list[T](self, method: Callable[..., Awaitable[T]]) -> T:
         try:
             return await method(prefix=self._declared.prefix)
         except Refused as error:

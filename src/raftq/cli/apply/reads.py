@@ -4,7 +4,7 @@ import asyncio
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from time import time
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal
 
 from raftq.cli.apply.values import ARCHIVE_DEFAULT
 from raftq.client.errors import Forbidden, NotFound
@@ -12,7 +12,6 @@ from raftq.client.errors import Forbidden, NotFound
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
-T = TypeVar("T")
 
 RetryState = Literal["delayed", "leased"]
 
@@ -23,14 +22,14 @@ _CONCURRENT_READS = 16
 _RETRY_PAGES_MAX = 20
 
 
-async def if_exists(request: Awaitable[T]) -> T | None:
+async def if_exists[T](request: Awaitable[T]) -> T | None:
     try:
         return await request
     except NotFound:
         return None
 
 
-async def read_each(names: Iterable[str], read: Callable[[str], Awaitable[T]]) -> dict[str, T]:
+async def read_each[T](names: Iterable[str], read: Callable[[str], Awaitable[T]]) -> dict[str, T]:
     """Read several names at a time, since a CI runner may be far from the cluster. Raises the first error."""
     pending = list(names)
     results = {}

@@ -5,7 +5,7 @@ The cluster remembers how far a replay or an undo is, so these commands keep no 
 
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import UTC, datetime, time, timedelta
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
     from raftq.client.operations.replays import RunProgress, UndoProgress
 
-P = TypeVar("P", bound="RunProgress")
 
 _REPEAT = "run the same command again, which enqueues no message twice"
 _HINTS = ErrorHints(unavailable=f"check that the cluster runs, and {_REPEAT}", unknown=_REPEAT)
@@ -229,7 +228,9 @@ def _backup_advice(queue: str) -> str:
     return f"A backup may have them: {command}"
 
 
-def _run(name: str, plan: P, call: Callable[[AsyncClient, Callable[[RunProgress], None]], Awaitable[P]]) -> P:
+def _run[P: RunProgress](
+    name: str, plan: P, call: Callable[[AsyncClient, Callable[[RunProgress], None]], Awaitable[P]]
+) -> P:
     with (
         reporting_interruption(f"{name} is incomplete. To continue it, {_REPEAT}"),
         progress_bar(name, plan.enqueued + plan.left) as show,

@@ -9,7 +9,7 @@ import os
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -41,7 +41,6 @@ from raftq.node.local.http_probe import Credentials
 if TYPE_CHECKING:  # shell completion does not need the client, and importing aiohttp would make it slow
     from raftq.client.client import AsyncClient
 
-T = TypeVar("T")
 
 LOCAL_CLUSTER = Path("data")
 
@@ -232,7 +231,7 @@ class ErrorHints(NamedTuple):
     unknown: str = "check whether it happened before you repeat it"
 
 
-def call_cluster(
+def call_cluster[T](
     operation: Callable[[AsyncClient], Awaitable[T]],
     timeout_seconds: float = 30.0,
     hints: ErrorHints | None = None,

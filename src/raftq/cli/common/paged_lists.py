@@ -1,7 +1,7 @@
 """Prints paginated lists from the API page by page, so that only one page is in memory."""
 
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import urlencode
 
 from raftq.cli.common.connection import call_cluster, wants_json
@@ -13,7 +13,6 @@ from raftq.client.encoding.body_encoding import encode_json
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
-T = TypeVar("T")
 
 _PAGE_ITEMS = 500
 
@@ -53,7 +52,7 @@ async def fetch_pages(
             return
 
 
-async def print_pages(
+async def print_pages[T](
     pages: AsyncIterator[Sequence[T]],
     name: str,
     make_columns: Callable[[Sequence[T]], Columns],

@@ -4,13 +4,10 @@ import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import TypeVar
 
 import click
 
 from raftq.common import terminals
-
-T = TypeVar("T")
 
 _REFRESH_SECONDS = 0.2
 
@@ -44,7 +41,7 @@ def progress_bar(label: str, length: int) -> Iterator[Callable[..., None]]:
         yield show
 
 
-async def with_byte_count(size: Callable[[], int], work: Awaitable[T]) -> T:
+async def with_byte_count[T](size: Callable[[], int], work: Awaitable[T]) -> T:
     """Await `work`, and meanwhile show the byte count that `size` returns."""
     if not is_shown():
         return await work

@@ -3,7 +3,7 @@
 import asyncio
 import difflib
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from raftq.cli.common.foreign_refusals import ForeignRefusal
 from raftq.client.errors import NotFound, RaftqError
@@ -11,13 +11,12 @@ from raftq.client.errors import NotFound, RaftqError
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
-T = TypeVar("T")
 
 _SIMILARITY_MIN = 0.8
 _TIMEOUT_SECONDS = 10.0
 
 
-async def with_similar_queue(client: AsyncClient, operation: Callable[[AsyncClient], Awaitable[T]]) -> T:
+async def with_similar_queue[T](client: AsyncClient, operation: Callable[[AsyncClient], Awaitable[T]]) -> T:
     """Run the operation. If its queue is missing, add a similar name to the error."""
     try:
         return await operation(client)

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -27,8 +27,6 @@ from raftq.client.files.queue_to_file import LINES_MAX, FileReader, ReadState
 from raftq.client.files.source_file import Limits
 from raftq.common import disk_errors
 from raftq.node.exit_codes import Exit, Fatal
-
-T = TypeVar("T")
 
 _RESUME_HINT = "run the same command again, it resumes where it stopped"
 _AGAIN_HINT = "run the command without --again, it resumes where it stopped"
@@ -170,7 +168,7 @@ def read(
     print_result({"lines": state.lines, "bytes": state.offset}, f"{file} has {state.lines:,} lines of {queue}")
 
 
-def _run_transfer(move: Callable[[AsyncClient], Awaitable[T]], timeout: float, file: Path) -> T:
+def _run_transfer[T](move: Callable[[AsyncClient], Awaitable[T]], timeout: float, file: Path) -> T:
     try:
         return call_cluster(move, timeout, ErrorHints(_RESUME_HINT, _RESUME_HINT))
     except OSError as error:
@@ -191,7 +189,7 @@ def _check_source(queue: str, file: Path) -> None:
     raise Fatal(Exit.FILE_REFUSED, f"there is no file {file}. To enqueue a text: {suggest('enqueue', queue, 'TEXT')}")
 
 
-async def _stop_on_signal(transfer: Awaitable[T], stop: Callable[[], None]) -> T:
+async def _stop_on_signal[T](transfer: Awaitable[T], stop: Callable[[], None]) -> T:
     """Await the transfer. The first SIGINT or SIGTERM stops it after the current step, the second exits at once.
 
     Neither loses a line.

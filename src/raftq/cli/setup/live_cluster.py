@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import SplitResult, urlsplit
 
 import msgspec
@@ -27,8 +27,6 @@ from raftq.common import units
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local import http_probe
 from raftq.node.local.http_probe import Credentials, ProbeResponse
-
-T = TypeVar("T")
 
 #: How long to wait for a leader, or for a node that makes no progress.
 WAIT_SECONDS = 60.0
@@ -153,7 +151,7 @@ class LiveCluster:
         line = f"found no leader of the cluster {cluster_id}{reasons}. Check the nodes with sudo journalctl -u raftq"
         return self.refusal() or Fatal(Exit.NOT_READY, line)
 
-    def call_leader(self, method: str, path: str, result_type: type[T], body: Any = None, *, token: str = "") -> T:
+    def call_leader[T](self, method: str, path: str, result_type: type[T], body: Any = None, *, token: str = "") -> T:
         """`token` is sent instead of the operator's token."""
         self.wait_for_leader()
         return self._call(method, self._leader_url + path, result_type, body, _REQUEST_SECONDS, token)
@@ -194,7 +192,9 @@ class LiveCluster:
     def _view(self, url: str) -> Cluster:
         return self._call("GET", f"{url}/v1/cluster", Cluster, None, _PROBE_SECONDS)
 
-    def _call(self, method: str, url: str, result_type: type[T], body: Any, seconds: float, only_token: str = "") -> T:
+    def _call[T](
+        self, method: str, url: str, result_type: type[T], body: Any, seconds: float, only_token: str = ""
+    ) -> T:
         text = None if body is None else msgspec.json.encode(body).decode()
         try:
             for token in [only_token] if only_token else self._tokens or [None]:

@@ -7,7 +7,7 @@ import signal
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal, TypeVar
+from typing import TYPE_CHECKING, Literal
 
 import click
 
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from raftq.chaos.checkers import Analysis
     from raftq.chaos.checkers.verdict import Finding
 
-T = TypeVar("T")
 
 #: Help texts of the options that give shell commands for injecting faults on remote machines, by option name.
 _FAULT_COMMAND_HELP = {
@@ -201,7 +200,7 @@ def list_all() -> None:
             echo(f"  {name:<14} {entry.summary}")
 
 
-async def _cancel_on_sigterm(awaitable: Awaitable[T]) -> T:
+async def _cancel_on_sigterm[T](awaitable: Awaitable[T]) -> T:
     """Await `awaitable`, and cancel it on SIGTERM, so that it cleans up as it does on Ctrl-C."""
     task = asyncio.current_task()
     assert task is not None

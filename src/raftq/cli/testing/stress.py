@@ -12,7 +12,7 @@ from array import array
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Iterable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import click
 
@@ -27,8 +27,6 @@ from raftq.client.models import NewMessage
 from raftq.common.percentiles import percentile
 from raftq.common.shielding import shield
 from raftq.node.exit_codes import Exit, Fatal
-
-T = TypeVar("T")
 
 #: Lease length. A message is redelivered after this time if the lease response did not reach the consumer.
 _LEASE_SECONDS = 5
@@ -195,7 +193,7 @@ class Stress:
                 self._ledger.settle(settled.status)
                 self._last_ack = _now()
 
-    async def _timed(self, name: str | None, started_at: float, request: Awaitable[T]) -> T | None:
+    async def _timed[T](self, name: str | None, started_at: float, request: Awaitable[T]) -> T | None:
         """Await `request` and record its latency. Return the response, or count the error and return None."""
         try:
             response = await request
@@ -246,7 +244,7 @@ class Stress:
         }
 
 
-async def _finish_despite_cancel(enqueue: Awaitable[T]) -> T:
+async def _finish_despite_cancel[T](enqueue: Awaitable[T]) -> T:
     """Wait for the response even if Ctrl-C cancels the task: an enqueue that arrives late would recreate the deleted
     queue.
     """

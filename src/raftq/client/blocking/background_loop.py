@@ -17,14 +17,13 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
 from functools import cache, partial
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from raftq.client.connection.event_loop_binding import CLOSED, FORKED, is_setting_up, running_loop
 from raftq.client.errors import OutcomeUnknown, Unavailable
 from raftq.client.integrations import imported
 from raftq.client.log import LogForwarder
 
-T = TypeVar("T")
 Shutdown = Callable[[], Coroutine[Any, Any, None]]
 
 #: How often a calling thread wakes up while it waits for its result. Waking up lets the thread detect a blocked event
@@ -88,7 +87,7 @@ class BackgroundLoop:
             if uwsgi_master.is_master():
                 self._pause = uwsgi_master.LoopPause(self.call_soon, blocked_timeout_seconds)
 
-    def call(self, coroutine: Coroutine[Any, Any, T], on_unclaimed: Callable[[T], object] | None = None) -> T:
+    def call[T](self, coroutine: Coroutine[Any, Any, T], on_unclaimed: Callable[[T], object] | None = None) -> T:
         """Run the coroutine in the background loop and return its result. Ctrl-C cancels the coroutine.
 
         on_unclaimed: is called in the loop with the result, if the caller was interrupted too late to cancel the
@@ -103,7 +102,9 @@ class BackgroundLoop:
             return self._call_inline(coroutine)
         return self._call_in_loop(coroutine, on_unclaimed)
 
-    def _call_in_loop(self, coroutine: Coroutine[Any, Any, T], on_unclaimed: Callable[[T], object] | None = None) -> T:
+    def _call_in_loop[T](
+        self, coroutine: Coroutine[Any, Any, T], on_unclaimed: Callable[[T], object] | None = None
+    ) -> T:
         call = _Call(coroutine)
         try:
             if self._pause is not None:
@@ -123,7 +124,7 @@ class BackgroundLoop:
             if self._pause is not None:
                 self._pause.after_call(call)
 
-    def _call_inline(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def _call_inline[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         if not self._inline_lock.acquire(timeout=min(self._blocked_timeout_seconds, threading.TIMEOUT_MAX)):
             coroutine.close()
             raise Unavailable("the program is exiting, and another thread still uses the client: join it first")
@@ -132,7 +133,7 @@ class BackgroundLoop:
         finally:
             self._inline_lock.release()
 
-    async def acall(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def acall[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Like `call`, for a task of another event loop. No thread waits, and cancelling the task cancels the
         coroutine.
         """
@@ -319,7 +320,7 @@ class BackgroundLoop:
             self._stopped.set()
 
 
-class _Call(Generic[T]):
+class _Call[T]:
     """One coroutine submitted to the loop. The calling thread waits on a lock that the loop releases on completion."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
@@ -383,7 +384,7 @@ class _Call(Generic[T]):
             raise OutcomeUnknown(CLOSED_IN_FLIGHT) from None
 
 
-class _AwaitedCall(_Call[T]):
+class _AwaitedCall[T](_Call[T]):
     """A call whose caller is a task of another event loop."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
@@ -427,7 +428,7 @@ class _Executor(ThreadPoolExecutor):
     thread.
     """
 
-    def submit(self, function: Callable[..., T], /, *args: Any, **options: Any) -> Future[T]:
+    def submit[T](self, function: Callable[..., T], /, *args: Any, **options: Any) -> Future[T]:
         try:
             return super().submit(function, *args, **options)
         except RuntimeError:
@@ -439,7 +440,7 @@ class _Executor(ThreadPoolExecutor):
             return done
 
 
-def _run_loop(main: Coroutine[Any, Any, T], factory: Callable[[], asyncio.AbstractEventLoop] | None = None) -> T:
+def _run_loop[T](main: Coroutine[Any, Any, T], factory: Callable[[], asyncio.AbstractEventLoop] | None = None) -> T:
     """Run the coroutine in a new event loop in this thread."""
     try:
         runner = asyncio.Runner(loop_factory=factory)

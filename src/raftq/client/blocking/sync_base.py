@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from raftq.client.blocking.background_loop import BackgroundLoop
 from raftq.client.client import AsyncClient, Queue
@@ -22,8 +22,6 @@ from raftq.client.models import EnqueuedMessage, NewMessage
 if TYPE_CHECKING:
     from raftq.client.blocking.direct_enqueue import DirectEnqueues
 
-T = TypeVar("T")
-R = TypeVar("R")
 
 #: Callers wait at least this long before they give up on a blocked background thread, since a busy machine may stall it
 #: briefly.
@@ -64,7 +62,7 @@ class LoopThread:
             self._background = self._successors.setdefault(background, successor)
         return self._background
 
-    def run(self, coroutine: Coroutine[Any, Any, T], on_unclaimed: Callable[[T], object] | None = None) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T], on_unclaimed: Callable[[T], object] | None = None) -> T:
         """Run the coroutine and return its result. Ctrl-C cancels it. Raises RuntimeError after `close`.
 
         on_unclaimed: see `BackgroundLoop.call`.
@@ -94,7 +92,7 @@ class LoopThread:
             self._enqueues = DirectEnqueues(self._client, background)
         return enqueued
 
-    async def arun(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def arun[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Like `run`, for a task of another event loop. It occupies no thread while it waits."""
         if self._closed:
             coroutine.close()
@@ -102,7 +100,7 @@ class LoopThread:
         return await self._current_background().acall(coroutine)
 
     @contextmanager
-    def entered(self, context: AbstractAsyncContextManager[T]) -> Iterator[T]:
+    def entered[T](self, context: AbstractAsyncContextManager[T]) -> Iterator[T]:
         """Use an asynchronous context manager in a `with` statement."""
         value = self.run(context.__aenter__())
         try:
@@ -113,11 +111,11 @@ class LoopThread:
         else:
             self.run(context.__aexit__(None, None, None))
 
-    def iterate(self, iterator: AsyncIterator[T]) -> Iterator[T]:
+    def iterate[T](self, iterator: AsyncIterator[T]) -> Iterator[T]:
         """Use an asynchronous iterator, which needs no closing, in a `for` statement."""
         return _BlockingIterator(iterator, self)
 
-    def iterate_pages(self, pages: AsyncIterator[list[T]]) -> Iterator[T]:
+    def iterate_pages[T](self, pages: AsyncIterator[list[T]]) -> Iterator[T]:
         """Like `iterate`, for the items of pages. It changes threads only once for each page."""
         return _BlockingPageIterator(pages, self)
 
@@ -142,7 +140,7 @@ class SingleProcessLoop(LoopThread):
         self._loop = loop
         self._pid: int | None = None
 
-    def run(self, coroutine: Coroutine[Any, Any, T], on_unclaimed: Callable[[T], object] | None = None) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T], on_unclaimed: Callable[[T], object] | None = None) -> T:
         if self._pid is None:
             self._pid = os.getpid()
         if self._pid != os.getpid():
@@ -154,7 +152,7 @@ class SingleProcessLoop(LoopThread):
         return self._loop.run(coroutine, on_unclaimed)
 
 
-class SyncObject(Generic[T]):
+class SyncObject[T]:
     """Base of the classes that wrap an asynchronous object."""
 
     def __init__(self, wrapped: T, loop: LoopThread) -> None:
@@ -165,7 +163,7 @@ class SyncObject(Generic[T]):
         return repr(self._wrapped)
 
 
-class SyncClient(SyncObject[T]):
+class SyncClient[T](SyncObject[T]):
     """Base of `Client`, which owns the background thread."""
 
     def close(self) -> None:
@@ -175,16 +173,16 @@ class SyncClient(SyncObject[T]):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _call(self, operation: Callable[[T], Coroutine[Any, Any, R]]) -> R:
+    def _call[R](self, operation: Callable[[T], Coroutine[Any, Any, R]]) -> R:
         """Run `operation` with the wrapped asyncio client, and wait for its result."""
         return self._loop.run(operation(self._wrapped))
 
-    async def _acall(self, operation: Callable[[T], Coroutine[Any, Any, R]]) -> R:
+    async def _acall[R](self, operation: Callable[[T], Coroutine[Any, Any, R]]) -> R:
         """Run `operation` with the wrapped asyncio client, and await its result in the caller's event loop."""
         return await self._loop.arun(operation(self._wrapped))
 
 
-class _BlockingIterator(SyncObject[AsyncIterator[T]], Iterator[T]):
+class _BlockingIterator[T](SyncObject[AsyncIterator[T]], Iterator[T]):
     def __next__(self) -> T:
         try:
             return self._loop.run(_awaited(anext(self._wrapped)))
@@ -192,7 +190,7 @@ class _BlockingIterator(SyncObject[AsyncIterator[T]], Iterator[T]):
             raise StopIteration from None
 
 
-class _BlockingPageIterator(SyncObject[AsyncIterator[list[T]]], Iterator[T]):
+class _BlockingPageIterator[T](SyncObject[AsyncIterator[list[T]]], Iterator[T]):
     """Requests a page only when the program asks for its first item, as the asynchronous iterator does."""
 
     def __init__(self, pages: AsyncIterator[list[T]], loop: LoopThread) -> None:
@@ -224,7 +222,7 @@ class _BlockingPageIterator(SyncObject[AsyncIterator[list[T]]], Iterator[T]):
         return True
 
 
-def evaluated(items: T) -> T:
+def evaluated[T](items: T) -> T:
     """Read an iterable in the caller's thread, since it may use the client or a database connection of that thread.
 
     Any other value, and a single item that happens to be iterable, is left for the called method to check.
@@ -242,5 +240,5 @@ async def _flush_at_exit(client: AsyncClient) -> None:
     await asyncio.gather(client.producer.close(), client.leases.close())
 
 
-async def _awaited(awaitable: Awaitable[T]) -> T:
+async def _awaited[T](awaitable: Awaitable[T]) -> T:
     return await awaitable

@@ -14,7 +14,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from contextvars import Context
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -28,11 +28,9 @@ class PendingCall(msgspec.Struct):
     future: asyncio.Future[Any]
 
 
-C = TypeVar("C", bound=PendingCall)
-K = TypeVar("K", bound=Hashable)
-
-
-class Coalescer(ABC, Generic[C]):
+class Coalescer[C: PendingCall](
+    ABC,
+):
     """Base class that sends waiting calls in bulk requests, one request at a time.
 
     calls_max: maximum number of calls per request.
@@ -105,7 +103,7 @@ class Coalescer(ABC, Generic[C]):
                 call.future.set_result(result)
 
 
-class Coalescers(dict[K, Coalescer[C]]):
+class Coalescers[K: Hashable, C: PendingCall](dict[K, Coalescer[C]]):
     """The running coalescers, by key.
 
     A missing coalescer is created with `create`, and removed when it has no waiting calls.

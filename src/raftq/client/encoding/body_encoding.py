@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec import structs
@@ -18,8 +18,6 @@ from raftq.client.models import NewMessage, NextMessage, as_copied, following, w
 from raftq.client.values.hand_over import HandedOver, copy_of_body
 from raftq.client.values.writing import DumpingOnce, EncodedSignal, encode_for_any_reader, encode_hook, has_nan
 from raftq.requests import DELAY_SECONDS_MAX
-
-M = TypeVar("M", bound=NewMessage)
 
 #: Maximum nesting depth of JSON that nodes accept.
 DEPTH_MAX = 64
@@ -186,7 +184,7 @@ def delay_until(eta: datetime, now: float) -> float:
     return delay
 
 
-def _with_trace(message: M, trace: Mapping[str, str]) -> M:
+def _with_trace[M: NewMessage](message: M, trace: Mapping[str, str]) -> M:
     """Add the trace context to the attributes of the message and of all its follow-up messages."""
     if message.then:
         message = with_fields(message, then=[_with_trace(follower, trace) for follower in following(message.then)])

@@ -11,7 +11,7 @@ import json
 import re
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 from msgspec import structs
@@ -23,8 +23,6 @@ from raftq.client.models import CHECKPOINTS_KEY
 from raftq.client.values.hand_over import PLAIN_BYTES_MAX, limit_text
 from raftq.client.values.writing import DecodedBytes, DecodedText, EncodedSignal, encode_for_any_reader
 from raftq.requests import CODEC_MARK, NEEDS_CODEC, REASON_BYTES_MAX, RESULT_BYTES_MAX, TRACEBACK_BYTES_MAX
-
-T = TypeVar("T")
 
 _RESULT_LIMIT_TEXT = limit_text(RESULT_BYTES_MAX)
 
@@ -185,7 +183,7 @@ class PayloadCodec:
             is_same = False
         return _PreEncoded(stored) if is_same else body
 
-    def decode(self, response: T) -> T:
+    def decode[T](self, response: T) -> T:
         """Decode all payloads of a response, in place. Values that the codec cannot decode stay encoded."""
         if self.is_used:
             self._decode_fields(response)

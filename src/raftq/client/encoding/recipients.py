@@ -6,14 +6,12 @@ with its recipient's codec. A request cannot span namespaces, so a client refuse
 """
 
 from collections.abc import Iterator, Mapping
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
 from raftq.client.models import Attribute, NewMessage, following, with_fields
 from raftq.requests import NEEDS_CODEC
-
-M = TypeVar("M", bound=NewMessage)
 
 #: The fields of a request, or of a part of it, that can contain new messages.
 _MESSAGE_FIELDS = ("messages", "message", "then", "operations", "enqueue")
@@ -123,7 +121,7 @@ def needs_codec(attributes: object, then: Any) -> bool:
     return any(reader is not None and reader.codec is not None for reader in readers)
 
 
-def with_codec_marks(message: M) -> M:
+def with_codec_marks[M: NewMessage](message: M) -> M:
     """Return the message with the attribute `NEEDS_CODEC` on each step of its chain that needs it."""
     if not message.then:
         return message

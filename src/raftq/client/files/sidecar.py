@@ -12,14 +12,11 @@ that was just replaced sees that the name now refers to another inode, and tries
 import fcntl
 import os
 from pathlib import Path
-from typing import Generic, TypeVar
 
 import msgspec
 
 from raftq.client.errors import FileInUse, FileRefused
 from raftq.common.fsync import sync_file, sync_folder
-
-State = TypeVar("State")
 
 #: How long nodes cache the replies to requests that a resuming process may have to repeat.
 REPLY_CACHE_SECONDS = 7 * 86_400
@@ -30,7 +27,7 @@ RESUME_SECONDS_MAX = REPLY_CACHE_SECONDS - 86_400
 _FLAGS = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
 
 
-class Sidecar(Generic[State]):
+class Sidecar[State]:
     """Opens and locks the checkpoint file.
 
     Raises FileInUse if another process holds it, FileRefused if it is invalid, and OSError.
@@ -91,7 +88,7 @@ def _open_locked(path: Path) -> int:
         os.close(fd)
 
 
-def _load(path: Path, kind: type[State]) -> State | None:
+def _load[State](path: Path, kind: type[State]) -> State | None:
     data = path.read_bytes()
     if not data:  # the process that created the file was killed before its first save
         return None

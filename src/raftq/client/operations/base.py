@@ -2,7 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
-from typing import Any, Literal, TypeVar, cast, is_typeddict
+from typing import Any, Literal, cast, is_typeddict
 from urllib.parse import quote, urlencode
 
 import msgspec
@@ -15,7 +15,6 @@ from raftq.client.encoding.text_bodies import with_text_bodies
 from raftq.client.errors import OutcomeUnknown, is_missing
 from raftq.client.validation import check_fields, check_message_id, queue_name
 
-T = TypeVar("T")
 #: Consistency of a read. `stale` reads go to the nodes round robin, are served from each node's applied state, and need
 #: no leader.
 Consistency = Literal["linearizable", "stale"]
@@ -29,7 +28,7 @@ class BaseOperations(ABC):
     async def _check_recipients(self, request: Any) -> None:
         """Raise ValueError if a message of the request would not reach the handler that built it."""
 
-    async def read(self, path: str, kind: type[T]) -> T:
+    async def read[T](self, path: str, kind: type[T]) -> T:
         """Send a GET request for any `path` of the API, and decode the response as the type `kind`.
 
         Example::
@@ -38,13 +37,13 @@ class BaseOperations(ABC):
         """
         return await self._get(path, kind)
 
-    async def _post(self, path: str, body: dict[str, Any], kind: type[T]) -> T:
+    async def _post[T](self, path: str, body: dict[str, Any], kind: type[T]) -> T:
         return await self._exchange(ApiRequest("POST", path, reply_cache_seconds=reply_cache_seconds(body)), kind, body)
 
-    async def _put(self, path: str, value: Any, kind: type[T]) -> T:
+    async def _put[T](self, path: str, value: Any, kind: type[T]) -> T:
         return await self._exchange(ApiRequest("PUT", path, idempotent=True), kind, value)
 
-    async def _get(self, path: str, kind: type[T], consistency: Consistency = "linearizable", **query: Any) -> T:
+    async def _get[T](self, path: str, kind: type[T], consistency: Consistency = "linearizable", **query: Any) -> T:
         return await self._exchange(read_request(path, consistency, **query), kind)
 
     async def _delete(self, path: str) -> bytes | None:
@@ -59,7 +58,7 @@ class BaseOperations(ABC):
                 raise
             return None
 
-    async def _exchange(self, api_request: ApiRequest, kind: type[T], value: Any = None) -> T:
+    async def _exchange[T](self, api_request: ApiRequest, kind: type[T], value: Any = None) -> T:
         """Send the request, with `value` as its body unless that is None, and decode the response as `kind`."""
         if value is not None:
             if isinstance(value, Mapping):
@@ -80,7 +79,7 @@ class BaseOperations(ABC):
             return api_request
         return api_request._replace(body=converted, fallback_body=api_request.body)
 
-    async def _list(self, path: str, field: str, kind: type[T], consistency: Consistency, **query: Any) -> list[T]:
+    async def _list[T](self, path: str, field: str, kind: type[T], consistency: Consistency, **query: Any) -> list[T]:
         """Fetch all pages of a listing and return their items. `field` is the key of the items in each page."""
         found: list[T] = []
         cursor = None
@@ -109,7 +108,7 @@ def message_path(queue: str, message_id: str) -> str:
     return queue_path(queue, f"/messages/{quote(message_id, safe='')}")
 
 
-def decode_response(data: bytes, kind: type[T]) -> T:
+def decode_response[T](data: bytes, kind: type[T]) -> T:
     # Decode a TypedDict as a plain dict, without checking its fields, because newer nodes send more fields and older
     # nodes fewer.
     strict: Any = dict[str, Any] if is_typeddict(kind) else kind

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from copy import deepcopy
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import unquote
 
 from raftq.client.connection.api_request import ApiRequest
@@ -19,8 +19,6 @@ from raftq.client.errors import NotFound
 from raftq.client.models import Job
 from raftq.client.operations.base import decode_response
 from raftq.client.producing.batches import IDS_MAX, wait_for_jobs
-
-T = TypeVar("T")
 
 #: The pause between two polls. It is below the least `result_seconds`.
 POLL_SECONDS = 0.5
@@ -65,7 +63,7 @@ class JobReads:
         #: Runs while there are waiters.
         self._polling: asyncio.Task[None] | None = None
 
-    async def read(self, request: ApiRequest, kind: type[T]) -> T:
+    async def read[T](self, request: ApiRequest, kind: type[T]) -> T:
         """Like `_exchange`. A long poll must be for one job. The codec runs here, in the caller's context."""
         slots = self.slots
         slots.follow_limit()
@@ -82,7 +80,7 @@ class JobReads:
         decoded: T = self._coding.decode(response)
         return decoded
 
-    async def _send(self, request: ApiRequest, kind: type[T], deadline: float) -> T:
+    async def _send[T](self, request: ApiRequest, kind: type[T], deadline: float) -> T:
         return decode_response(await self._caller.call(self.slots.prepare(request, deadline)), kind)
 
     async def _poll_without_slot(self, request: ApiRequest, deadline: float) -> Job:
@@ -151,9 +149,9 @@ class JobReads:
                 waiter.outcome = job
             waiter.wake()
 
-    async def _read_page(self, request: ApiRequest, kind: type[T], _value: Any = None) -> T:
+    async def _read_page[T](self, request: ApiRequest, kind: type[T], _value: Any = None) -> T:
         return await self._read_quickly(request, kind, self.slots.deadline(request))
 
-    async def _read_quickly(self, request: ApiRequest, kind: type[T], deadline: float) -> T:
+    async def _read_quickly[T](self, request: ApiRequest, kind: type[T], deadline: float) -> T:
         async with self.slots.holding(self.slots.quick_reads, deadline):
             return await self._send(request, kind, deadline)

@@ -4,7 +4,7 @@ import time
 from collections.abc import AsyncIterator, Iterable
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Unpack
 from urllib.parse import quote
 
 from raftq.client.connection.api_request import ApiRequest
@@ -30,8 +30,6 @@ from raftq.requests import DedupUntil
 
 if TYPE_CHECKING:
     from raftq.client.producing.job_poller import ChainPoller, JobPoller
-
-T = TypeVar("T")
 
 
 class JobOperations(BaseOperations):
@@ -62,7 +60,7 @@ class JobOperations(BaseOperations):
         job = await wait_for_completion(self._read_in_slot, message_path(queue, message_id), Job, wait_seconds)
         return with_checkpoints(job)
 
-    async def _read_in_slot(self, request: ApiRequest, kind: type[T], _value: Any = None) -> T:
+    async def _read_in_slot[T](self, request: ApiRequest, kind: type[T], _value: Any = None) -> T:
         """Like `_exchange`, for the read of one job. A program may have more of those than it can open connections."""
         self._caller.loop.enter()
         if self._job_reads is None or self._job_reads.slots is not self._caller.read_slots:

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import Any, Literal, TypeVar, Unpack
+from typing import Any, Literal, Unpack
 
 import msgspec
 
@@ -67,7 +67,6 @@ class UndoProgress(RunProgress, kw_only=True):
     next_steps: list[str] = msgspec.field(default_factory=list)
 
 
-P = TypeVar("P", bound=RunProgress)
 #: How often a replay asks whether a purge is in the archive yet.
 _POLL_SECONDS = 0.25
 
@@ -232,7 +231,7 @@ class ReplayOperations(ArchiveOperations):
             body["source"] = source
         return list((await self._post(path, body, dict[str, Any]))["messages"])
 
-    async def _step(self, path: str, body: dict[str, Any], kind: type[P]) -> P:
+    async def _step[P: RunProgress](self, path: str, body: dict[str, Any], kind: type[P]) -> P:
         while True:
             try:
                 return await self._exchange(ApiRequest("POST", path, idempotent=True), kind, body)
@@ -241,7 +240,7 @@ class ReplayOperations(ArchiveOperations):
                     raise
             await asyncio.sleep(_POLL_SECONDS)
 
-    async def _plan(self, path: str, body: dict[str, Any], kind: type[P], *, again: bool) -> P:
+    async def _plan[P: RunProgress](self, path: str, body: dict[str, Any], kind: type[P], *, again: bool) -> P:
         try:
             plan = await self._step(path, body | {"dry_run": True}, kind)
         except Refused as error:
@@ -268,7 +267,9 @@ class ReplayOperations(ArchiveOperations):
                 total.left_out.setdefault(kind, LeftOut(text=found.text, count=0, details=[])).count += found.count
         return total
 
-    async def _take_steps(self, path: str, body: dict[str, Any], plan: P, report: Callable[[P], object] | None) -> P:
+    async def _take_steps[P: RunProgress](
+        self, path: str, body: dict[str, Any], plan: P, report: Callable[[P], object] | None
+    ) -> P:
         progress = plan
         while True:
             try:

@@ -8,7 +8,7 @@ stream.
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -22,8 +22,6 @@ from raftq.client.errors import Busy, OutcomeUnknown, RaftqError, Unavailable, e
 from raftq.client.models import Enqueued, EnqueuedMessage, Leased, LeasedMessage, NewMessage, Results
 from raftq.client.operations.settle import SettleOperations
 from raftq.client.values.writing import encode_for_any_reader
-
-T = TypeVar("T")
 
 PROTOCOL = "raftq.v1.msgpack"
 #: Maximum number of operations in flight on one WebSocket. Further operations wait in the client. A node has about the
@@ -193,7 +191,7 @@ class Stream(SettleOperations):
         known = request_fields(request.get("request_id"), request.get("request_seconds"))
         return await self.ask(verb, Results, queue=queue, **fields, **known)
 
-    async def ask(self, verb: str, kind: type[T], /, **fields: Any) -> T:
+    async def ask[T](self, verb: str, kind: type[T], /, **fields: Any) -> T:
         """Send any operation of the WebSocket protocol, and return its response decoded as `kind`."""
         if asyncio.get_running_loop() is not self._loop:
             raise RuntimeError("the stream was opened in another event loop: open one in each")

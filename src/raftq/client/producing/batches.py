@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Iterator, Mapping, Sequenc
 from functools import partial
 from time import monotonic
 from types import TracebackType
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 from urllib.parse import quote
 
 from msgspec import structs
@@ -30,10 +30,8 @@ from raftq.client.models import (
     PendingParts,
     following,
 )
-from raftq.client.producing.watch import E, Watch
+from raftq.client.producing.watch import Watch
 from raftq.client.validation import check_seconds, queue_name
-
-T = TypeVar("T")
 
 #: Maximum duration of one long poll for the completion of a message or a batch.
 WAIT_SECONDS = 20.0
@@ -46,7 +44,7 @@ IDS_MAX = 150
 class SendRequest(Protocol):
     """Sends a request with `value` as its body, and decodes the response as `kind`."""
 
-    def __call__(self, call: ApiRequest, kind: type[T], value: Any = None, /) -> Awaitable[T]: ...
+    def __call__[T](self, call: ApiRequest, kind: type[T], value: Any = None, /) -> Awaitable[T]: ...
 
 
 class Batch:
@@ -201,7 +199,9 @@ class Batch:
             await self.close()
 
 
-async def long_poll(exchange: SendRequest, path: str, kind: type[E], wait: float, query: str = "") -> E:
+async def long_poll[E: (Job, BatchState)](
+    exchange: SendRequest, path: str, kind: type[E], wait: float, query: str = ""
+) -> E:
     """Send one request for the state of a message or a batch, which waits up to `wait` seconds for its completion.
 
     `query` has further parameters, each with a leading `&`.
@@ -214,7 +214,7 @@ async def long_poll(exchange: SendRequest, path: str, kind: type[E], wait: float
     return await exchange(request, kind)
 
 
-async def wait_for_completion(
+async def wait_for_completion[E: (Job, BatchState)](
     exchange: SendRequest, path: str, kind: type[E], wait_seconds: float, query: str = ""
 ) -> E:
     """Long-poll a message or a batch until it has completed or `wait_seconds` have passed, and return its state."""

@@ -6,12 +6,10 @@ a change of the leader only delays one poll.
 """
 
 from collections.abc import Awaitable, Callable
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 from raftq.client.models import BatchState, Job
 from raftq.client.validation import check_seconds
-
-E = TypeVar("E", Job, BatchState)
 
 #: Each poll is a linearizable read, so shorter ones would load the leader for changes that no person can see.
 _POLL_SECONDS_MIN = 0.05
@@ -19,7 +17,7 @@ _POLL_SECONDS_MIN = 0.05
 _POLL_SECONDS_MAX = 20.0
 
 
-class Watch(Generic[E]):
+class Watch[E: (Job, BatchState)]:
     """An async iterator over the states of a job or a batch. `read` sends one long poll of the given duration.
 
     It is not a generator, so that it can be continued after an error or a timeout, and needs no closing.

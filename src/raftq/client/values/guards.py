@@ -4,13 +4,12 @@ import functools
 from collections.abc import Callable
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Concatenate, ParamSpec
+from typing import Any, Concatenate
 
 from raftq.client.log import Log
 
-P = ParamSpec("P")
 #: Takes what a value belongs to, such as the name of a task, and the value. Returns the text of a warning, or None.
-Search = Callable[Concatenate[str, Any, P], str | None]
+type Search[**P] = Callable[Concatenate[str, Any, P], str | None]
 
 #: A costly search sees this many first values, and then one in this many. It is prime, so no pattern evades it.
 SAMPLE_INTERVAL = 53
@@ -21,7 +20,9 @@ _counts: dict[tuple[object, str, str], int] = {}
 _warned: set[tuple[object, str, str]] = set()
 
 
-def advice(log: Log, *, is_costly: bool = False) -> Callable[[Search[P]], Callable[Concatenate[str, Any, P], None]]:
+def advice[**P](
+    log: Log, *, is_costly: bool = False
+) -> Callable[[Search[P]], Callable[Concatenate[str, Any, P], None]]:
     """Turn a search into a function that never raises, and that warns once for each subject and class of value.
 
     is_costly: the search sees only a sample of the values, so it may miss a rare one.

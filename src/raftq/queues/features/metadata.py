@@ -6,7 +6,7 @@ can have them too.
 """
 
 from types import MappingProxyType
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -26,7 +26,6 @@ from raftq.replication.state_machine import Meta, Tables
 #: Table: queue key -> the named strings that clients store with the queue.
 METADATA = table(b"N")
 
-T = TypeVar("T", str, int)
 Metadata = MappingProxyType[str, str]
 
 #: Maximum encoded size of the metadata of one queue or topic.
@@ -57,7 +56,7 @@ class QueueDefinedWithMetadata(Reply, tag=22):
     metadata: dict[str, str]
 
 
-class NamedValueTable(Generic[T]):
+class NamedValueTable[T: (str, int)]:
     """A table that stores a dictionary of named values for each queue or topic, with a cache."""
 
     def __init__(self, txn: Tables, table: bytes, kind: type[T]) -> None:
@@ -124,7 +123,7 @@ def exists(state: State, key: str) -> bool:
     return key in state.partitioned or state.queues.get_flushed(key) is not None
 
 
-def apply_changes(values: dict[str, T], changes: dict[str, T | None]) -> dict[str, T]:
+def apply_changes[T: (str, int)](values: dict[str, T], changes: dict[str, T | None]) -> dict[str, T]:
     """Return the metadata or options with `changes` applied, sorted by name. A change to None removes the entry."""
     return {name: value for name, value in sorted((values | changes).items()) if value is not None}
 

@@ -9,7 +9,7 @@ without a handler for a marked kind is probably older than the producer, and lea
 
 from collections.abc import Iterable, Mapping, Sequence
 from types import UnionType
-from typing import Annotated, Any, Protocol, TypeVar, Union, get_args, get_origin
+from typing import Annotated, Any, Protocol, Union, get_args, get_origin
 
 import msgspec
 
@@ -46,10 +46,7 @@ class KindHandler(Protocol):
     def fits(self, body: Any, /) -> bool: ...
 
 
-H = TypeVar("H", bound=KindHandler)
-
-
-class HandlerList(list[H]):
+class HandlerList[H: KindHandler](list[H]):
     """The handlers of one queue, which may have thousands of tasks. Change it only with `add` and `discard`."""
 
     def __init__(self, handlers: Iterable[H]) -> None:
@@ -89,7 +86,7 @@ def member_kinds(body: Any) -> frozenset[str]:
     return frozenset(filter(None, map(kind_of, members))).union(*map(member_kinds, members))
 
 
-def select_handler(queue: str, handlers: HandlerList[H], delivery: Delivery) -> H:
+def select_handler[H: KindHandler](queue: str, handlers: HandlerList[H], delivery: Delivery) -> H:
     """Return the handler for a message.
 
     Raises Rejected if no handler or several handlers match, or its subclass UnknownKind if a newer worker may have one.
@@ -117,7 +114,7 @@ def select_handler(queue: str, handlers: HandlerList[H], delivery: Delivery) -> 
     raise (UnknownKind if is_marked else Rejected)(f"{queue} has handlers for {known}, and the message {why}")
 
 
-def _select_task(queue: str, tasks: HandlerList[H], name: Attribute | None) -> H:
+def _select_task[H: KindHandler](queue: str, tasks: HandlerList[H], name: Attribute | None) -> H:
     if found := tasks.of_kind(name):
         return found[0]
 

@@ -4,7 +4,7 @@ At run time, these are the methods of `HandlerFunction`, which documents them.
 """
 
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Protocol, Unpack, overload
 
 from raftq.client.models import EnqueuedMessage, NextMessage
 from raftq.client.operations.signals import SignalOutcome
@@ -15,14 +15,8 @@ from raftq.worker.handler_function import EnqueueManyOptions, NextOptions, Optio
 if TYPE_CHECKING:
     from raftq.worker.handler_function import AwaitableMessage, AwaitableMessages
 
-P = ParamSpec("P")
-B = TypeVar("B")
-R = TypeVar("R")
-B_contra = TypeVar("B_contra", contravariant=True)
-R_co = TypeVar("R_co", covariant=True)
 
-
-class BulkTarget(Protocol[B_contra]):
+class BulkTarget[B_contra](Protocol):
     """The methods that do not depend on whether the function is async."""
 
     __name__: str
@@ -43,12 +37,12 @@ class BulkTarget(Protocol[B_contra]):
     ) -> list[EnqueuedMessage]: ...
 
 
-class _Results(Protocol[R]):
+class _Results[R](Protocol):
     async def aresult(self, message_id: str, /, *, wait_seconds: float = 0.0) -> R: ...
     async def aresults(self, message_ids: Sequence[str], /, *, wait_seconds: float = 0.0) -> list[R]: ...
 
 
-class BulkFunction(BulkTarget[B], _Results[R], Protocol[B, P, R_co, R]):
+class BulkFunction[B, **P, R_co, R](BulkTarget[B], _Results[R], Protocol):
     """A synchronous function with bodies of the type `B`, which returns `R_co`. The result of a message is an `R`."""
 
     def __call__(self, bodies: list[B], /, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
@@ -61,7 +55,7 @@ class BulkFunction(BulkTarget[B], _Results[R], Protocol[B, P, R_co, R]):
     def results(self, message_ids: Sequence[str], /, *, wait_seconds: float = 0.0) -> list[R]: ...
 
 
-class AsyncBulkFunction(BulkTarget[B], _Results[R], Protocol[B, P, R_co, R]):
+class AsyncBulkFunction[B, **P, R_co, R](BulkTarget[B], _Results[R], Protocol):
     async def __call__(self, bodies: list[B], /, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
     def enqueue(self, body: B, **options: Unpack[Options]) -> AwaitableMessage: ...
     def enqueue_many(
@@ -74,24 +68,24 @@ class AsyncBulkFunction(BulkTarget[B], _Results[R], Protocol[B, P, R_co, R]):
 
 class BulkDecorator(Protocol):
     @overload
-    def __call__(  # type: ignore[overload-overlap] # the first one that fits counts
+    def __call__[B, **P, R](  # type: ignore[overload-overlap] # the first one that fits counts
         self, function: Callable[Concatenate[list[B], P], Coroutine[Any, Any, BulkResult[R]]], /
     ) -> AsyncBulkFunction[B, P, BulkResult[R], R]: ...
     @overload
-    def __call__(  # type: ignore[overload-overlap]
+    def __call__[B, **P, R](  # type: ignore[overload-overlap]
         self, function: Callable[Concatenate[list[B], P], Coroutine[Any, Any, Sequence[R | BaseException]]], /
     ) -> AsyncBulkFunction[B, P, list[Any], R]: ...
     @overload
-    def __call__(  # type: ignore[overload-overlap]
+    def __call__[B, **P, R](  # type: ignore[overload-overlap]
         self, function: Callable[Concatenate[list[B], P], Coroutine[Any, Any, R]], /
     ) -> AsyncBulkFunction[B, P, R, Any]: ...
     @overload
-    def __call__(
+    def __call__[B, **P, R](
         self, function: Callable[Concatenate[list[B], P], BulkResult[R]], /
     ) -> BulkFunction[B, P, BulkResult[R], R]: ...
     @overload
-    def __call__(
+    def __call__[B, **P, R](
         self, function: Callable[Concatenate[list[B], P], Sequence[R | BaseException]], /
     ) -> BulkFunction[B, P, list[Any], R]: ...
     @overload
-    def __call__(self, function: Callable[Concatenate[list[B], P], R], /) -> BulkFunction[B, P, R, Any]: ...
+    def __call__[B, **P, R](self, function: Callable[Concatenate[list[B], P], R], /) -> BulkFunction[B, P, R, Any]: ...

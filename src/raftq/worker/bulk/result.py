@@ -1,16 +1,14 @@
 """`BulkResult`: what a bulk handler returns to give single messages a failure or a result."""
 
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from raftq.worker.bulk import named_failures
 
 if TYPE_CHECKING:
     from raftq.client.values.reused_results import NamedResult
 
-R = TypeVar("R")
 
-
-class BulkResult(Generic[R]):
+class BulkResult[R]:
     """The outcomes of one call of a bulk handler. Each outcome names its message, so their order does not matter.
 
     A message is named by its body, as the handler got it, or by its `Delivery`. A body also stands for the other

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
 from random import Random
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.operations.queues import dead_letters_to
@@ -37,9 +37,6 @@ class Attempted(Protocol):
     def group(self) -> str | None: ...
 
 
-M = TypeVar("M", bound=Attempted)
-
-
 def is_last_attempt(message: Attempted, retries: Retries, settings: Mapping[str, Any]) -> bool:
     """Return whether this is the last retry of a message, which runs alone so that no neighbour can make it fail.
 
@@ -63,7 +60,7 @@ class RetrySize:
     value: int = 1
 
 
-class Splitter(Generic[M]):
+class Splitter[M: Attempted]:
     """Plans the calls for one list. Report each result of `next_call` with `on_return` or `on_raise`.
 
     is_open: returns False for a message that needs no further call, because it is settled or its lease is lost.

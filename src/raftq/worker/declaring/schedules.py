@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec import structs
@@ -42,9 +42,6 @@ _log = Log("raftq.worker")
 _repeated_log = RateLimitedLog(_log)
 
 
-S = TypeVar("S", bound=ScheduledFunction)
-
-
 class _Declaration(NamedTuple):
     function: Any
     queue: str
@@ -64,7 +61,7 @@ class DeclaredSchedules:
         #: The cluster that the client had when `define` last began.
         self._cluster: object = None
 
-    def decorator(
+    def decorator[S: ScheduledFunction](
         self, name: str, fields: Mapping[str, Any], body: Any, dedup_until: DedupUntil | None
     ) -> Callable[[S], S]:
         """Validate the arguments of `Worker.schedule`, and return its decorator."""

@@ -11,12 +11,9 @@ import weakref
 from collections.abc import Callable, Coroutine
 from functools import partial, update_wrapper
 from types import FrameType
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from raftq.client.log import Log
-
-T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 #: How long a notebook may keep a coroutine without awaiting it, before a warning is logged.
 UNAWAITED_SECONDS = 1.0
@@ -26,7 +23,7 @@ _log = Log("raftq.worker")
 _reporting: set[int] = set()
 
 
-def guarded(coroutine: Coroutine[Any, Any, T], call: str, instead: str | None = None) -> Coroutine[Any, Any, T]:
+def guarded[T](coroutine: Coroutine[Any, Any, T], call: str, instead: str | None = None) -> Coroutine[Any, Any, T]:
     """Return a coroutine that runs `coroutine`, or logs an error if it is freed before it has started.
 
     call: what the program has called, such as "welcome.enqueue".
@@ -44,7 +41,7 @@ def guarded(coroutine: Coroutine[Any, Any, T], call: str, instead: str | None = 
     return outer
 
 
-def guarded_method(method: F) -> F:
+def guarded_method[F: Callable[..., Coroutine[Any, Any, Any]]](method: F) -> F:
     """Decorate an async method, so that its coroutines are `guarded`."""
     return cast("F", update_wrapper(_GuardedPartial(method), method))
 

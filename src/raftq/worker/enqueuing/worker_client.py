@@ -10,7 +10,7 @@ import os
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence, Sized
 from contextlib import asynccontextmanager
 from functools import cached_property, partial
-from typing import Any, ClassVar, NamedTuple, TypeVar
+from typing import Any, ClassVar, NamedTuple
 
 import msgspec
 
@@ -47,7 +47,6 @@ RESULT_NAMES = ("result", "results", "aresult", "aresults")
 #: The methods of a handler that follow, cancel or wake a job. They never replace a program's own attribute.
 JOB_NAMES = ("watch", "cancel", "acancel", "signal", "asignal")
 
-T = TypeVar("T")
 
 _log = Log("raftq.worker")
 
@@ -400,7 +399,7 @@ class WorkerClient:
             return running[1].run(operation(running[0]))
         return operation(self._separate_client())
 
-    def run_blocking(self, operation: Callable[[AsyncClient], Coroutine[Any, Any, T]]) -> T:
+    def run_blocking[T](self, operation: Callable[[AsyncClient], Coroutine[Any, Any, T]]) -> T:
         """Like `with_client_blocking`, for an operation that needs an AsyncClient."""
         if (running := self._running) is not None and running[0].arguments is None:
             return running[1].run(operation(running[0]))

@@ -5,7 +5,7 @@ tasks and the `Recorder` all follow `decide`.
 """
 
 from collections.abc import Callable, Mapping
-from typing import Any, Literal, NamedTuple, Protocol, TypeAlias
+from typing import Any, Literal, NamedTuple, Protocol
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import is_rejection
@@ -27,9 +27,9 @@ JITTER = 0.25
 RELEASE_SECONDS_MAX = 30.0
 
 #: Exception classes, or a function that returns whether an exception is worth a retry.
-RetryOn: TypeAlias = type[Exception] | tuple[type[Exception], ...] | Callable[[Any], bool]
+type RetryOn = type[Exception] | tuple[type[Exception], ...] | Callable[[Any], bool]
 #: The delay before the first retry, or a function from the failed attempt's number and its exception to the delay.
-BackoffOption: TypeAlias = float | Callable[[int, Any], float | None]
+type BackoffOption = float | Callable[[int, Any], float | None]
 #: How a delivery has ended, for the metrics. `settled`: by the handler itself. `paused`: released by `PauseQueue`.
 DeliveryOutcome = Literal["acked", "nacked", "rejected", "released", "paused", "settled"]
 

@@ -5,7 +5,7 @@ from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import Context
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 from raftq.client import internals
 from raftq.client.client import AsyncClient
@@ -17,8 +17,6 @@ from raftq.client.operations.base import queue_path
 from raftq.requests import PERIOD_SECONDS_MAX
 from raftq.worker.logs import log_capture
 from raftq.worker.logs.log_obstacles import obstacles
-
-T = TypeVar("T")
 
 LINGER_SECONDS = 0.2
 REQUEST_BYTES_MAX = 256 << 10
@@ -66,7 +64,7 @@ class LogSender:
         self._checked_handlers: set[Handler] = set()
         self._warnings = RateLimitedLog(_log)
 
-    async def capture(
+    async def capture[T](
         self, handler: Handler, client: AsyncClient, delivery: Delivery, attempt: Callable[[], Awaitable[T]]
     ) -> T:
         """Run the attempt, and send its log afterwards, however it ends."""

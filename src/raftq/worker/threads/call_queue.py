@@ -9,12 +9,9 @@ Invariant: while a call is waiting, some thread is on its way to take it. That n
 import threading
 from collections import deque
 from queue import SimpleQueue
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class CallQueue(Generic[T]):
+class CallQueue[T]:
     """Each thread has a *bell*, on which it waits while it is idle."""
 
     def __init__(self) -> None:

@@ -12,12 +12,11 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 if TYPE_CHECKING:
     from aiohttp.resolver import ThreadedResolver
 
-T = TypeVar("T")
 
 #: A machine without IPv6 must not wait for AAAA records. Other systems may refuse this flag, or lose `localhost` by it.
 _LOOKUP_FLAGS = socket.AI_ADDRCONFIG if sys.platform == "linux" else 0
@@ -56,7 +55,7 @@ class _Lookups:
         return await _in_own_thread(partial(socket.getnameinfo, address, flags))
 
 
-def _in_own_thread(lookup: Callable[[], T]) -> asyncio.Future[T]:
+def _in_own_thread[T](lookup: Callable[[], T]) -> asyncio.Future[T]:
     """Threads do not pile up, since aiohttp runs one lookup per host at a time, and `DirectPool` pauses."""
     future: Future[T] = Future()
 

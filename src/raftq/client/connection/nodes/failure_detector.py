@@ -29,15 +29,13 @@ import random
 from collections.abc import Awaitable, Callable, Iterable
 from contextvars import Context
 from dataclasses import dataclass, field
-from typing import TypeGuard, TypeVar
+from typing import TypeGuard
 
 from raftq.client.connection.http.traffic import Traffic
 from raftq.client.connection.http.transport import Lost, Socket
 from raftq.client.connection.nodes.discovery import Discovery, Probe
 from raftq.client.models import Cluster
 from raftq.common.urls import node_url
-
-T = TypeVar("T")
 
 INTERVAL_SECONDS_MIN = 0.5
 ROUNDS_PER_INTERVAL = 4
@@ -111,7 +109,7 @@ class FailureDetector:
         if tasks := [check for check in checks if isinstance(check, asyncio.Task)]:
             await asyncio.wait(tasks)
 
-    async def watch(self, url: str, attempt: Awaitable[T], traffic: Traffic) -> T:
+    async def watch[T](self, url: str, attempt: Awaitable[T], traffic: Traffic) -> T:
         """Await something from the node at `url`. Raises Abandoned if that node has failed."""
         node = self._nodes.get(url) or self._nodes.setdefault(url, _Node(url))
         node.has_passed_as_leader = False

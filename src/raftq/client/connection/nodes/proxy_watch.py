@@ -20,14 +20,12 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable
 from contextvars import Context
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from raftq.client.connection.http.traffic import Traffic
 from raftq.client.connection.http.transport import PingableSocket, traffic_of
 from raftq.client.connection.nodes.failure_detector import INTERVAL_SECONDS_MIN, Abandoned, can_serve
 from raftq.client.models import Cluster
-
-T = TypeVar("T")
 
 #: These times are fractions of the interval: between two probes while none has a response, by how much a probe must
 #: lag behind another to count as unanswered, and how long it is awaited after that.
@@ -65,7 +63,7 @@ class ProxyWatch:
         self._term = 0
         self._voters = 3
 
-    async def watch(
+    async def watch[T](
         self,
         attempt: Awaitable[T],
         traffic: Traffic,

@@ -5,7 +5,7 @@ is written by the command that stores this outcome. So if a message has an outco
 nor finished before SENT_SINCE, and has no record, then it has sent nothing.
 """
 
-from typing import Final, Generic, Literal, TypeVar
+from typing import Final, Literal
 
 import msgspec
 
@@ -46,12 +46,9 @@ class MarkedStep(SentStep, frozen=True):
     is_callback: bool | None = None
 
 
-_Step = TypeVar("_Step", bound=SentStep)
-
-
-class SentRecord(msgspec.Struct, Generic[_Step], array_like=True, gc=False):
+class SentRecord[Step: SentStep](msgspec.Struct, array_like=True, gc=False):
     #: In the order of `then`. None while the steps wait in `follow_up_backlog`.
-    steps: list[_Step] | None = None
+    steps: list[Step] | None = None
     #: It stays set if a redrive lets the step succeed later, because its next steps were dropped.
     stop: Stop | None = None
 
@@ -107,7 +104,7 @@ class SentSteps:
         queue = self._state.queues.by_number(position[0])
         return position if queue is not None and queue.key in self._retention_ms else None
 
-    def put(self, position: MessagePosition, record: SentRecord[_Step]) -> None:
+    def put[Step: SentStep](self, position: MessagePosition, record: SentRecord[Step]) -> None:
         """Store the record, unless the outcome at this position is gone."""
         if ResultReads(self._state).outcome(position) is not None:
             self.queues.add(position[0])

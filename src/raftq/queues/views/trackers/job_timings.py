@@ -12,7 +12,7 @@ applied, where an exception would stop every node. So it catches `OBSERVER_BUGS`
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, repeat
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from raftq.queues import keys, leases
 from raftq.queues.features.transactions import Transact
@@ -22,8 +22,6 @@ from raftq.queues.reads.base import BaseReads
 from raftq.queues.records import WorkerLeaseRecord, decode_bits
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
-
-T = TypeVar("T")
 
 #: The percentiles cover the current minute and this many complete minutes before it.
 WINDOW_MINUTES: Final = 5
@@ -219,7 +217,7 @@ class JobTimings:
         self._current.add(_RUN, samples)
 
 
-def _spread(items: Sequence[T], meta: Meta) -> tuple[Sequence[T], int]:
+def _spread[T](items: Sequence[T], meta: Meta) -> tuple[Sequence[T], int]:
     """Return at most `_ITEMS_MAX` evenly spaced items, and the number of items that each stands for."""
     if len(items) <= _ITEMS_MAX:
         return items, 1

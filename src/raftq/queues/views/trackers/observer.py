@@ -9,7 +9,7 @@ exception would stop every node. So its entry points are `guarded`, unless their
 
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final
 
 from raftq.queues.hooks import Feature
 from raftq.queues.invariants import OBSERVER_BUGS, InvariantBroken
@@ -19,12 +19,10 @@ from raftq.queues.typing_compat import override
 #: Maximum number of records in one tracker. The least recently used record is evicted.
 QUEUES_MAX: Final = 1_000
 
-R = TypeVar("R")
-P = ParamSpec("P")
-T = TypeVar("T", bound="QueueObserver[Any]")
 
-
-class QueueObserver(Feature, Generic[R]):
+class QueueObserver[R](
+    Feature,
+):
     def __init__(self, state: State, new_record: Callable[[], R]) -> None:
         self._state = state
         self._new_record = new_record
@@ -62,7 +60,7 @@ class QueueObserver(Feature, Generic[R]):
             self._forget(key)
 
 
-def guarded(method: Callable[Concatenate[T, P], None]) -> Callable[Concatenate[T, P], None]:
+def guarded[T: QueueObserver[Any], **P](method: Callable[Concatenate[T, P], None]) -> Callable[Concatenate[T, P], None]:
     def call(observer: T, /, *args: P.args, **kwargs: P.kwargs) -> None:
         try:
             method(observer, *args, **kwargs)
