@@ -1,6 +1,5 @@
 """Installs and starts the clusters of raftq, RabbitMQ and NATS, and runs the load generators against them."""
 
-import ctypes
 import json
 import os
 import shutil
@@ -24,7 +23,6 @@ from raftq.common.free_ports import free_port_range
 SYNC_DELAY_MS: Final = 2
 _NODES: Final = 3
 _TRIES: Final = 3
-_CLONE_NEWNET: Final = 0x40000000
 #: The load that each system gets before it is measured.
 _WARM_UP: Final = ("-connections=32", "-ids", "-seconds=0.5")
 CHECKOUT: Final = Path(__file__).resolve().parents[1]
@@ -123,8 +121,11 @@ def _leave_network() -> None:
     ip = shutil.which("ip")
     if ip is None:
         raise SystemExit(_INSTALL_HINT)
-    if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNET):
-        raise SystemExit(f"no network namespace was created ({os.strerror(ctypes.get_errno())}): run as root")
+
+    try:
+        os.unshare(os.CLONE_NEWNET)
+    except OSError as error:
+        raise SystemExit(f"no network namespace was created ({error.strerror}): run as root") from error
     subprocess.run([ip, "link", "set", "lo", "up"], check=True)
 
 

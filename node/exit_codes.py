@@ -3,9 +3,6 @@
 The message says what is wrong and what to do. A service manager should restart a node after UNEXPECTED, COMMIT_FAILED
 and NO_MEMORY. After the other codes an operator must act first (`needs_operator`). exit-codes.md lists the codes,
 and a test checks that list.
-
-Python 3.7 must be able to parse this module, so that a Python that is too old gets an error message instead of a
-SyntaxError.
 """
 
 import enum
@@ -29,7 +26,7 @@ class Exit(enum.IntEnum):
     DISK_FULL = 12, "the disk of the data folder is full"
     DAMAGED = 13, "the data folder is damaged, or was written by a newer version"
     FOREIGN_DATA = 14, "the data folder belongs to another cluster or another node"
-    PYTHON_TOO_OLD = 15, "this Python is older than 3.11"
+    PYTHON_TOO_OLD = 15, "reserved, and not used"
     UNSUPPORTED_SYSTEM = 16, "raftq does not run on this system"
     FOLDER_IN_USE = 17, "another process uses the data folder"
     COMMIT_FAILED = (

@@ -81,7 +81,7 @@ class ThreadTasks:
         self.request_stop()
         while self._tasks:
             await asyncio.gather(*self._tasks, return_exceptions=True)
-            if self._tasks:  # since Python 3.12, `gather` of finished tasks does not let their callbacks run
+            if self._tasks:  # `gather` of finished tasks does not let their callbacks run
                 await asyncio.sleep(0)
         self._interrupted = False
 

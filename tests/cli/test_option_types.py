@@ -1,6 +1,5 @@
 """Durations, sizes and paths on the command line."""
 
-import sys
 from datetime import UTC, datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any
@@ -25,7 +24,7 @@ from raftq.cli.common.option_types import (
 from raftq.cli.common.times import parse_time
 
 #: Python's own explanation of February 30.
-NO_SUCH_DAY = "day 30 must be in range 1..28" if sys.version_info >= (3, 14) else "day is out of range for month"
+NO_SUCH_DAY = "day 30 must be in range 1..28"
 
 
 @pytest.mark.parametrize(

@@ -23,8 +23,7 @@ def test_a_released_folder_gets_a_new_node_and_new_certificates(
     released: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with tarfile.open(released) as tar:
-        tar.extraction_filter = getattr(tarfile, "tar_filter", None)  # Python has filters from 3.11.4 on
-        tar.extractall(tmp_path)  # noqa: S202 - the repository's own file
+        tar.extractall(tmp_path, filter="tar")
     folder = tmp_path / "orders"
     before = {file: file.read_bytes() for file in folder.rglob("*") if file.is_file()}
     monkeypatch.setattr(CertificateAuthority, "expires", datetime(9999, 1, 1, tzinfo=UTC))  # the recorded CA ages

@@ -5,7 +5,6 @@ The tests use real processes and real causes: a taken port, a damaged file, a fu
 
 import functools
 import json
-import os
 import resource
 import shutil
 import signal
@@ -314,25 +313,9 @@ main()
     assert "exception" not in last
 
 
-@pytest.mark.parametrize("version", ["3.7", "3.8", "3.9", "3.10"])
-def test_a_python_too_old(version: str) -> None:
-    """If an old interpreter is installed, it must be able to read the code before the check."""
-    python = shutil.which(f"python{version}")
-    found = python and subprocess.run([python, "-c", ""], capture_output=True, check=False).returncode == 0
-    if not found:
-        pytest.skip(f"there is no Python {version}")
-    source = Path(__file__).parents[2] / "src"
-    environ = os.environ | {"PYTHONPATH": str(source), "PYTHONDONTWRITEBYTECODE": "1"}
-    command = [str(python), "-c", "from raftq.cli.main import main; main()", "--help"]
-    ended = subprocess.run(command, capture_output=True, text=True, check=False, env=environ)
-    assert (ended.returncode, len(ended.stderr.splitlines())) == (Exit.PYTHON_TOO_OLD, 1), ended.stderr
-    assert "3.11" in ended.stderr
-
-
 @pytest.mark.parametrize(
     ("pretence", "code"),
     [
-        ("sys.version_info = (3, 10, 2)", Exit.PYTHON_TOO_OLD),
         ("sys.platform = 'win32'", Exit.UNSUPPORTED_SYSTEM),
         ("sys.maxsize = 2**31 - 1", Exit.UNSUPPORTED_SYSTEM),
     ],

@@ -4,7 +4,6 @@ Other people's programs have default addresses, and AWS's tools can ignore a loc
 thread, and new threads and processes inherit it.
 """
 
-import ctypes
 import fcntl
 import os
 import socket
@@ -15,14 +14,12 @@ from pathlib import Path
 
 import pytest
 
-_CLONE_NEWNET = 0x40000000
 _SIOCSIFFLAGS = 0x8914
 _IFF_UP = 1
 _CURRENT = Path("/proc/thread-self/ns/net")
 #: These tests install packages throughout, or reach containers through the host's network.
 _ON_HOST_NETWORK = ("tests/docker/", "tests/drill/", "tests/platforms/test_wheels.py", "tests/release/test_build.py")
 
-_libc = ctypes.CDLL(None, use_errno=True)
 #: A file descriptor of the namespace that this process has left.
 _host = None
 
@@ -46,8 +43,7 @@ def host_network():
 
 
 def _enter(namespace):
-    if _libc.setns(namespace, _CLONE_NEWNET):
-        raise OSError(ctypes.get_errno(), "cannot enter the network namespace")
+    os.setns(namespace, os.CLONE_NEWNET)
 
 
 def pytest_sessionstart(session):
@@ -58,8 +54,7 @@ def pytest_sessionstart(session):
     try:
         with _CURRENT.open("rb") as host:
             _enter(host.fileno())  # fails without the right to return
-            if _libc.unshare(_CLONE_NEWNET):
-                return
+            os.unshare(os.CLONE_NEWNET)
             _host = os.dup(host.fileno())
     except OSError:
         return

@@ -2,7 +2,6 @@
 
 import asyncio
 import sqlite3
-import sys
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager
 from contextvars import ContextVar
@@ -200,7 +199,6 @@ async def test_only_a_second_signal_ends_a_lifespan_that_hangs_while_it_closes(
     assert events == [*OPENED, *CLOSED]
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="older versions evaluate annotations at once")
 @pytest.mark.parametrize(
     "source",
     [

@@ -29,9 +29,8 @@ STEP_BYTES = 128 * 1024
 _SHARDS = 64
 _KEYS_PER_STEP = 1000
 
-#: Pattern for the characters of a JSON string, without the closing quote. Each repeated group ends with `|(?!)`, which
-#: never matches. Without it, Python before 3.11.5 keeps the position at which the last repetition has failed.
-_CHARACTERS = rb'(?:[^"\\]++|\\.|(?!))*+'
+#: Pattern for the characters of a JSON string, without the closing quote.
+_CHARACTERS = rb'(?:[^"\\]++|\\.)*+'
 _NESTED = re.compile(rb'["\[\]{}]')
 _OPENING = re.compile(rb"\s*+[\[{]")
 _AFTER = re.compile(rb"\s*+,?")
@@ -44,11 +43,11 @@ def _patterns() -> tuple[re.Pattern[bytes], re.Pattern[bytes]]:
     with a comma.
     """
     text = b'"%b"' % _CHARACTERS
-    nested = rb"[\[{](?:[^][{}\"]++|%b|(?!))*+[\]}]" % text
+    nested = rb"[\[{](?:[^][{}\"]++|%b)*+[\]}]" % text
     for _ in range(DEPTH_MAX):
-        nested = rb"[\[{](?:[^][{}\"]++|%b|%b|(?!))*+[\]}]" % (text, nested)
-    child = rb'(?:[^][{}",]++|%b|%b|(?!))*+' % (text, nested)
-    return re.compile(child, re.DOTALL), re.compile(rb"(?:%b,|(?!))*+" % child, re.DOTALL)
+        nested = rb"[\[{](?:[^][{}\"]++|%b|%b)*+[\]}]" % (text, nested)
+    child = rb'(?:[^][{}",]++|%b|%b)*+' % (text, nested)
+    return re.compile(child, re.DOTALL), re.compile(rb"(?:%b,)*+" % child, re.DOTALL)
 
 
 class BodyConverter:

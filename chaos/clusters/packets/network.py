@@ -4,7 +4,6 @@ A namespace has only loopback and one tun device, so no packet can leave. It has
 process. A namespace belongs to a thread, and new threads, processes and sockets inherit it.
 """
 
-import ctypes
 import fcntl
 import os
 import shutil
@@ -24,7 +23,6 @@ from raftq.chaos.clusters.packets.router import Link
 
 _TUN: Final = Path("/dev/net/tun")
 _OWN_NAMESPACE: Final = Path("/proc/thread-self/ns/net")
-_CLONE_NEWNET: Final = 0x40000000
 _TUNSETIFF: Final = 0x400454CA
 _IFF_TUN: Final = 0x0001
 _IFF_NO_PI: Final = 0x1000
@@ -78,7 +76,7 @@ class PacketNetwork:
     def on_host(self, host: str) -> Iterator[None]:
         """Move this thread to `host` during the block."""
         with _restored_namespace():
-            _call_libc("setns", self._namespaces[host], _CLONE_NEWNET)
+            os.setns(self._namespaces[host], os.CLONE_NEWNET)
             yield
 
     def set_links(self, link_between: Callable[[str, str], Link]) -> None:
@@ -96,7 +94,7 @@ class PacketNetwork:
     def _create_host(self, host: str, resources: ExitStack) -> int:
         """Create the host's namespace, and return the file descriptor of its tun device."""
         with _restored_namespace():
-            _call_libc("unshare", _CLONE_NEWNET)
+            os.unshare(os.CLONE_NEWNET)
             self._namespaces[host] = resources.enter_context(_OWN_NAMESPACE.open("rb")).fileno()
 
             device = os.open(_TUN, os.O_RDWR | os.O_NONBLOCK)
@@ -119,11 +117,4 @@ def _restored_namespace() -> Iterator[None]:
         try:
             yield
         finally:
-            _call_libc("setns", previous.fileno(), _CLONE_NEWNET)
-
-
-def _call_libc(name: str, *arguments: int) -> None:
-    """Raises OSError. The module `os` has `setns` and `unshare` only from Python 3.12 on."""
-    if ctypes.CDLL(None, use_errno=True)[name](*arguments):
-        code = ctypes.get_errno()
-        raise OSError(code, f"{name}: {os.strerror(code)}")
+            os.setns(previous.fileno(), os.CLONE_NEWNET)

@@ -1,8 +1,4 @@
-"""Entry point of the `raftq` console script: checks the Python version and the OS, runs the command, and turns every
-error into a one-line message.
-
-The imports at the top must work on a Python that is too old for raftq, so that `main` can report that.
-"""
+"""Entry point of the `raftq` console script: checks the OS, runs the command, and turns every error into one line."""
 
 import errno
 import os
@@ -18,7 +14,6 @@ if TYPE_CHECKING:
 
     import click
 
-PYTHON_MIN = (3, 11)
 #: Errno values of a failed write to stdout: the disk is full, or the terminal was closed.
 _STDOUT_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EIO)
 #: Options that deliberately do not exist, each with a hint about what to use instead.
@@ -40,10 +35,7 @@ def main() -> NoReturn:
 
 
 def check_system() -> None:
-    """Raise Fatal if this Python version or this operating system cannot run raftq."""
-    if sys.version_info[:2] < PYTHON_MIN:
-        version = ".".join(map(str, sys.version_info[:3]))
-        raise Fatal(Exit.PYTHON_TOO_OLD, f"raftq needs Python 3.11 or newer, not {version} ({sys.executable})")
+    """Raise Fatal if this operating system or this build of Python cannot run raftq."""
     if sys.platform not in ("linux", "darwin"):
         raise Fatal(Exit.UNSUPPORTED_SYSTEM, f"raftq runs on Linux and macOS, not {sys.platform}: use a container")
     if sys.maxsize < 2**32:

@@ -6,7 +6,7 @@ import asyncio
 async def shield[T](task: asyncio.Future[T]) -> T:
     """Like `asyncio.shield`, but leave the task's exception to its other callers if this caller is cancelled.
 
-    Since Python 3.14, `asyncio.shield` logs that exception as an error, even if another caller handles it.
+    `asyncio.shield` logs that exception as an error, even if another caller handles it.
     """
     try:
         if not task.done():

@@ -30,6 +30,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from heapq import merge
 from itertools import chain, islice, product
+from typing import override
 
 import msgspec
 
@@ -37,7 +38,6 @@ from raftq.queues import keys, message_format, versions
 from raftq.queues.invariants import raise_invariant_broken
 from raftq.queues.records import Cluster, Head, MessagePosition, MessageRange, decode_bits, encode_bits
 from raftq.queues.timer_index import TimerIndex
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Tables
 
 #: Table: (queue, priority, sequence number, table of the block) -> the block's value up to the body of its message.

@@ -9,7 +9,7 @@ A receipt also carries a check of the lease's messages: see `receipt_checks`.
 """
 
 from collections.abc import Callable, Sequence
-from typing import ClassVar
+from typing import ClassVar, override
 
 import msgspec
 
@@ -40,7 +40,6 @@ from raftq.queues.records import (
 )
 from raftq.queues.skip_budget import SkipBudget
 from raftq.queues.state import LastLease, State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Maximum size of the name of a worker, in UTF-8.

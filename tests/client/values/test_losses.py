@@ -3,7 +3,6 @@
 import asyncio
 import enum
 import os
-import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
@@ -305,7 +304,6 @@ def test_bytes_and_decimals_arrive_unchanged_next_to_pydantic_rules(kind: Any, v
     assert repr(BodyConverter(kind)(Mock(body=body))) == repr(value)
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 14), reason="pydantic 1 does not support this Python")
 def test_a_dataclass_of_pydantic_1_is_converted() -> None:
     from pydantic.v1 import dataclasses
 

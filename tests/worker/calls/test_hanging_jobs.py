@@ -1,9 +1,7 @@
 """When a job counts as hanging, in virtual time. `test_modes.py` checks the stacks of threads and processes."""
 
 import asyncio
-import gc
 import re
-import sys
 from contextlib import closing
 from types import SimpleNamespace
 
@@ -12,10 +10,8 @@ import pytest
 from raftq.client import log
 from raftq.client.consuming.lease import WorkSpec
 from raftq.client.consuming.progress_record import ProgressRecord
-from raftq.worker.calls import hanging_jobs
 from raftq.worker.calls.hanging_jobs import HangWatch, RunTimes
 from raftq.worker.job_state import JobState
-from raftq.worker.threads import executor_threads
 from tests.worker import virtual_time
 
 
@@ -54,13 +50,3 @@ def test_a_long_job_is_logged_once_if_it_is_unusual_and_shows_no_progress(
 
     virtual_time.run(watch())
     assert list(map(int, re.findall(r"has run for (\d+) s", caplog.text))) == logged_at
-
-
-@pytest.mark.parametrize("read", [lambda: hanging_jobs.thread_stack(1), executor_threads.running_calls])
-def test_no_garbage_collection_can_run_while_the_stacks_are_read(read, monkeypatch):
-    """On Python 3.11.2, a collection that frees a `threading.local` would freeze the whole process."""
-    may_collect = []
-    monkeypatch.setattr(sys, "_current_frames", lambda: may_collect.append(gc.isenabled()) or {})
-    read()
-    assert may_collect == [False]
-    assert gc.isenabled()

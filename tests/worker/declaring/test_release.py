@@ -51,7 +51,6 @@ def test_a_new_field_of_an_argument_in_another_module_makes_another_release(rele
     assert release_of("a", {}) != release_of("b", {module: "    note: str = ''\n"})
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are deferred from Python 3.14 on")
 def test_a_task_may_have_an_annotation_that_only_type_checkers_know():
     worker = Worker()
 

@@ -57,7 +57,7 @@ def local_error():
 
 def http_error():
     error = HTTPError("http://shop", 404, "Not Found", {}, io.BufferedReader(io.BytesIO()))
-    error.close()  # Python 3.14 warns of an open response. A closed one cannot be pickled either.
+    error.close()  # Python warns of an open response. A closed one cannot be pickled either.
     return error
 
 

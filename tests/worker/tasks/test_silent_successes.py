@@ -1,7 +1,6 @@
 """Nothing passes for a success in silence, and a job that cannot be checked harms no other."""
 
 import asyncio
-import sys
 from dataclasses import dataclass
 
 import pydantic
@@ -156,7 +155,6 @@ async def test_a_job_that_does_not_fit_waits_even_if_the_reason_cannot_be_descri
     assert [(job.state, job.failures) async for job in client.find(TASKS)] == [("delayed", 0)]
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are deferred from Python 3.14 on")
 def test_a_deferred_annotation_of_a_private_attribute_does_not_hide_why_a_job_does_not_fit():
     class Order(pydantic.BaseModel):
         id: int

@@ -5,17 +5,12 @@
 
 import ast
 import inspect
-import sys
 import textwrap
+from annotationlib import Format
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 _LOG_FUNCTIONS = frozenset(("print", "log", "debug", "info", "warning", "error", "exception", "critical"))
-_OPTIONS: dict[str, Any] = {"follow_wrapped": False}
-if sys.version_info >= (3, 14):  # annotations may use names that are not imported
-    from annotationlib import Format
-
-    _OPTIONS["annotation_format"] = Format.FORWARDREF
 
 
 class Layer(NamedTuple):
@@ -30,7 +25,9 @@ def layers(function: Any) -> Iterator[Layer]:
     innermost = inspect.unwrap(function)
     while True:
         if inspect.isfunction(function):
-            yield Layer(inspect.signature(function, **_OPTIONS), gets_same_arguments)
+            # Annotations may use names that are not imported.
+            signature = inspect.signature(function, follow_wrapped=False, annotation_format=Format.FORWARDREF)
+            yield Layer(signature, gets_same_arguments)
         if function is innermost:
             return
         gets_same_arguments &= _only_forwards(function)

@@ -237,7 +237,7 @@ class BackgroundLoop:
             if threading.main_thread().is_alive():
                 raise
             self._on_start()
-            self._is_exiting = True  # Python 3.12 and later cannot start threads during interpreter shutdown
+            self._is_exiting = True  # Python cannot start threads during interpreter shutdown
 
     def _add(self, call: _Call[Any]) -> None:
         self._calls.append(call)

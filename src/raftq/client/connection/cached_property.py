@@ -1,7 +1,6 @@
-"""A `cached_property` that takes no lock.
+"""A `cached_property` that gives all threads the same value, without a lock.
 
-In Python 3.11, all instances of a class share one lock for each `functools.cached_property`. A signal handler that
-interrupts the creation of a client would hold that lock while it waits for a client's thread, which needs it too.
+A lock could deadlock: a signal handler that interrupts its holder may wait for a client's thread, which needs it too.
 """
 
 import functools

@@ -32,8 +32,8 @@ LOOKS_ENCODED = f"it begins with {MARK!r}, so workers would take it for an encry
 #: Matches an encoded failure reason, which may follow text that a node has added. Reasons are encoded in hex because
 #: nodes ignore hex numbers when they group messages by failure reason, so encoded reasons do not each form a group.
 _REASON = re.compile(rf"{MARK}([0-9a-f]+)")
-#: Matches base64. `|(?!)` never matches: it makes a possessive group safe on Python before 3.11.5.
-_ENCODED_TEXT = re.compile(rf"{MARK}(?=.)(?:[A-Za-z0-9+/]{{4}}|(?!))*+(?:[A-Za-z0-9+/]{{2}}==|[A-Za-z0-9+/]{{3}}=)?")
+#: Matches base64.
+_ENCODED_TEXT = re.compile(rf"{MARK}(?=.)(?:[A-Za-z0-9+/]{{4}})*+(?:[A-Za-z0-9+/]{{2}}==|[A-Za-z0-9+/]{{3}}=)?")
 #: Byte that is prepended to a binary body when it is serialized. All other values are serialized as JSON text, which
 #: never begins with this byte.
 _BINARY = b"\0"

@@ -158,7 +158,7 @@ def _in_array(body: list[Any], value: Any, declared: Collection[str], path: str)
 def declared_names(kind: Any) -> frozenset[str]:
     """Return the names and aliases of the fields of a type and of all its nested types.
 
-    This reads no `__annotations__`: from Python 3.14 on, that raises NameError for a name under `TYPE_CHECKING`.
+    This reads no `__annotations__`: that raises NameError for a name under `TYPE_CHECKING`.
     """
     names = set[str]()
     for part in type_facts.parts(kind, in_models=True):

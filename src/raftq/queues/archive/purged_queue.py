@@ -6,6 +6,7 @@ backup reads them. This takes time and memory in proportion to the purge: do not
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
+from typing import override
 
 from raftq.queues import keys, message_format, records
 from raftq.queues.archive.records import Cleared, Leftover, Messages
@@ -15,7 +16,6 @@ from raftq.queues.features.queue_options import OPTIONS_TABLE
 from raftq.queues.machine import Machine
 from raftq.queues.reads import PeekedMessage
 from raftq.queues.records import QueueRecord
-from raftq.queues.typing_compat import override
 from raftq.queues.views.view import View
 
 

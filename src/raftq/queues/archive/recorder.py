@@ -8,7 +8,7 @@ log entry is complete. A bug here makes a gap in the archive, and does not stop 
 """
 
 from collections.abc import Collection, Iterable, Sequence
-from typing import Final, Protocol
+from typing import Final, Protocol, override
 
 import structlog
 from msgspec.structs import astuple, replace
@@ -58,7 +58,6 @@ from raftq.queues.hooks import Feature
 from raftq.queues.invariants import OBSERVER_BUGS, InvariantBroken
 from raftq.queues.records import MessageRange, QueueRecord, SentLog
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.entries import Clocks
 from raftq.replication.state_machine import Meta
 from raftq.requests import ArchiveMode, ArchiveOutcome

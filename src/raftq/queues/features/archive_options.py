@@ -8,7 +8,7 @@ queue.
 """
 
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, override
 
 import msgspec
 
@@ -22,7 +22,6 @@ from raftq.queues.message_format import DeadLetter
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueKey
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 from raftq.requests import ArchiveMode
 

@@ -10,7 +10,7 @@ Invariant: an attempt is revoked in its own epoch or later, and a revocation is 
 outlives its attempts, and no clock is involved.
 """
 
-from typing import Final
+from typing import Final, override
 
 import msgspec
 
@@ -18,7 +18,6 @@ from raftq.queues import keys, records, versions
 from raftq.queues.command_base import Effect, QueueCommand, Reply, handles
 from raftq.queues.reads import Reads
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Sequence number -> (attempt id, its lowest valid number).

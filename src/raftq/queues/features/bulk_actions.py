@@ -4,7 +4,7 @@ A redriven message becomes a new message at the end of its target queue, as in `
 leased, gone, or cannot be redriven is left unchanged, and does not prevent the action on the other messages.
 """
 
-from typing import Literal
+from typing import Literal, override
 
 from raftq.queues import message_format, retries, versions
 from raftq.queues.command_base import (
@@ -24,7 +24,6 @@ from raftq.queues.reads import PeekedMessage, Reads, WaitingMessage
 from raftq.queues.records import MessageRange, QueueKey, QueueRecord
 from raftq.queues.retries import MovedMessage
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 TOO_LARGE = f"this would move more than {retries.MOVED_BYTES_MAX // (1024 * 1024)} MiB: redrive fewer messages"

@@ -8,7 +8,7 @@ Each reply is cached as its `Enqueue` would cache it, so a retry is recognized b
 """
 
 from itertools import compress
-from typing import ClassVar, Final
+from typing import ClassVar, Final, override
 
 from raftq.queues import enqueue, keys, repeated_requests, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles, unknown_queue
@@ -16,7 +16,6 @@ from raftq.queues.enqueue import Enqueue, Enqueued
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.records import QueueKey, QueueRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: The reason and the detail with which a shared command is refused.

@@ -4,13 +4,13 @@ The progress contains the job's checkpoints, so a copy without it would repeat f
 """
 
 from collections.abc import Sequence
+from typing import override
 
 from raftq.queues import versions
 from raftq.queues.features.message_options import MessageOption
 from raftq.queues.features.results import JobRecord, Results
 from raftq.queues.records import MessagePosition
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 

@@ -3,6 +3,8 @@
 Owns the table EXPIRY_REASON. Only leased messages have a record there, which lasts until their lease ends.
 """
 
+from typing import override
+
 from raftq.queues import keys, leases, records, versions
 from raftq.queues.command_base import Effect, Refused, handles
 from raftq.queues.features import results
@@ -10,7 +12,6 @@ from raftq.queues.features.single_starts import SingleStarts
 from raftq.queues.hooks import AttemptOutcome, Feature
 from raftq.queues.records import MessageRange, QueueRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 from raftq.requests import STARTED_ONCE
 

@@ -7,6 +7,8 @@ Every other queue of that name inherits nothing, because its owner may rely on i
 Invariant: while a source exists, the `Inheritance` of its implicit queue has the retention that applies to the source.
 """
 
+from typing import override
+
 from raftq.queues import keys, leases, retries
 from raftq.queues.command_base import Refused
 from raftq.queues.hooks import Feature
@@ -14,7 +16,6 @@ from raftq.queues.inherited_retention import Inheritance
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueRecord, QueueSettings
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 

@@ -1,12 +1,13 @@
 """The logs of jobs. They pass through the Raft log only to reach the archive of every node: no table changes."""
 
+from typing import override
+
 from raftq.queues import versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, handles, unknown_queue
 from raftq.queues.features.archive_options import ArchiveChanged
 from raftq.queues.features.metadata import exists
 from raftq.queues.records import QueueKey, SentLog
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 

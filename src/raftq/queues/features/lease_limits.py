@@ -9,13 +9,13 @@ auto-ack lease takes at most as many messages as the limit allows, and does not 
 
 from collections.abc import Iterator
 from itertools import islice
+from typing import override
 
 from raftq.queues.features.queue_options import QueueOptions
 from raftq.queues.hooks import Feature
 from raftq.queues.leases import leasable
 from raftq.queues.records import MessageRange, QueueRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 

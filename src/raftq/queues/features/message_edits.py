@@ -5,6 +5,8 @@ also keeps the id of a unique job. Unlike a move, an edit brings new bytes into 
 apply. Invariant: exactly one of original and copy exists.
 """
 
+from typing import override
+
 from msgspec.structs import replace
 
 from raftq.queues import keys, message_format, retries, versions
@@ -31,7 +33,6 @@ from raftq.queues.reads import PeekedMessage
 from raftq.queues.records import QueueKey, QueueRecord
 from raftq.queues.retries import MovedMessage
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 

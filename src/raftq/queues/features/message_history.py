@@ -13,7 +13,7 @@ to messages whose outcome is retained.
 """
 
 from itertools import groupby
-from typing import Final
+from typing import Final, override
 
 import msgspec
 
@@ -30,7 +30,6 @@ from raftq.queues.reads import Reads
 from raftq.queues.reads.peeked_message import PeekedMessage
 from raftq.queues.records import MessagePosition, MessageRange, QueueRecord, WorkerLeaseRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Table: (queue, priority, sequence number) -> HistoryRecord of a live message that had an unsuccessful attempt, was

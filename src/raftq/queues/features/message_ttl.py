@@ -10,7 +10,7 @@ ready, and the timer is not earlier than their expiry time.
 """
 
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, override
 
 import msgspec
 
@@ -25,7 +25,6 @@ from raftq.queues.reads import Reads
 from raftq.queues.ready_messages import floor_key
 from raftq.queues.records import MessagePosition, MessageRange, QueueRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Table: (queue, priority, first sequence number) -> ExpirationRecord, for live messages with a TTL.

@@ -6,7 +6,7 @@ can have them too.
 """
 
 from types import MappingProxyType
-from typing import Final
+from typing import Final, override
 
 import msgspec
 from msgspec.structs import replace
@@ -20,7 +20,6 @@ from raftq.queues.queue_lifecycle import DefineQueue, weight
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueSettings
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta, Tables
 
 #: Table: queue key -> the named strings that clients store with the queue.

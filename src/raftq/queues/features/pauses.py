@@ -15,7 +15,7 @@ except after `PauseQueue`, which gives each partition an empty record.
 """
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, override
 
 import msgspec
 
@@ -29,7 +29,6 @@ from raftq.queues.queue_lifecycle import DefineQueue, QueueDefined
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueRecord, QueueSettings, WorkerLeaseRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Table: key of a queue or of a partitioned name -> Pause.

@@ -7,7 +7,7 @@ settings, totals and cached replies. It also keeps its dedup ids, unless the com
 A leased message cannot be deleted, since its worker may still ack it.
 """
 
-from typing import Any
+from typing import Any, override
 
 from raftq.queues import dedup, keys, repeated_requests, retries, versions
 from raftq.queues.command_base import (
@@ -25,7 +25,6 @@ from raftq.queues.command_base import (
 from raftq.queues.queue_store import PURGE_NUMBER_MAX
 from raftq.queues.records import QueueKey, QueueRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 

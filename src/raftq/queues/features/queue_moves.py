@@ -14,7 +14,7 @@ A group that waits for a failed job (see `strict_order`) leaves only a quarantin
 Owns the table MOVE. Invariant: a queue with a record in MOVE is quarantined, because it still stores moved messages.
 """
 
-from typing import Final
+from typing import Final, override
 
 import msgspec
 
@@ -48,7 +48,6 @@ from raftq.queues.message_format import DeadLetter
 from raftq.queues.records import MessagePosition, QueueKey, QueueRecord
 from raftq.queues.retries import MovedMessage
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 from raftq.requests import NAME_CHARACTERS_MAX
 

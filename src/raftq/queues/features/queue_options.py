@@ -6,7 +6,7 @@ Owns the table OPTIONS_TABLE. Features consult the options at each lease and ack
 """
 
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 from msgspec.structs import replace
 
@@ -27,7 +27,6 @@ from raftq.queues.queue_lifecycle import DefineQueue, QueueDefined
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueRecord, QueueSettings
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Table: queue key -> the queue's options by name, see `OPTIONS`.

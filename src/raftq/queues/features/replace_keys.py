@@ -8,7 +8,7 @@ and NEWEST points to the newest message of each key. Each such message is stored
 SIDE_BLOCK, so that other messages need no lookup.
 """
 
-from typing import Final
+from typing import Final, override
 
 import msgspec
 
@@ -18,7 +18,6 @@ from raftq.queues.hooks import Feature, Mark
 from raftq.queues.keys import table
 from raftq.queues.records import MessagePosition, MessageRange, QueueRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Table: (queue, priority, sequence number) -> the replace key of a live message, or empty if a newer message

@@ -6,7 +6,7 @@ defines what a state contains.
 """
 
 from itertools import islice
-from typing import Final
+from typing import Final, override
 
 import msgspec
 
@@ -18,7 +18,6 @@ from raftq.queues.features.replace_keys import ReplaceKeys
 from raftq.queues.reads import Reads
 from raftq.queues.reply_cache import decode_cached_reply
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: How long a replay is remembered after its last step. Replies that are cached this long have a record of their own.

@@ -4,6 +4,8 @@ The message keeps its position, and so everything that features store for it. A 
 because its age already counts, and its group would change order.
 """
 
+from typing import override
+
 from raftq.queues import keys, message_format, versions
 from raftq.queues.command_base import (
     Effect,
@@ -22,7 +24,6 @@ from raftq.queues.features.message_ttl import MessageTtls
 from raftq.queues.reads import Reads
 from raftq.queues.records import MessagePosition, MessageRange, QueueKey, QueueRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 

@@ -13,7 +13,7 @@ record in JOB belongs to a live message.
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import groupby
-from typing import Final, Literal, NamedTuple, Protocol
+from typing import Final, Literal, NamedTuple, Protocol, override
 
 import msgspec
 from msgspec.structs import asdict, replace
@@ -31,7 +31,6 @@ from raftq.queues.message_format import DeadLetter
 from raftq.queues.reads import Delivery, Reads
 from raftq.queues.records import MessagePosition, MessageRange, QueueKey, QueueRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta, Tables
 
 #: Table: (queue, priority, sequence number) -> JobRecord, with the progress and cancellation state of a live message.

@@ -4,7 +4,7 @@ The name can be used again before a retry arrives. The retry then gets the cache
 topic, subscription, schedule or redrive alone. The reply is cached under the queue number 0, which outlives them.
 """
 
-from typing import Any, Final
+from typing import Any, Final, override
 
 import msgspec
 
@@ -16,7 +16,6 @@ from raftq.queues.features.schedules.schedules import DeleteSchedule
 from raftq.queues.features.topics.topics import DeleteTopic, Unsubscribe
 from raftq.queues.queue_lifecycle import DeleteQueue
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 
 
 class DeleteQueueOnce(DeleteQueue, tag=210):

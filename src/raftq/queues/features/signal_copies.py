@@ -6,6 +6,7 @@ Invariant: a copy wakes only messages that came from its source. A name may mean
 
 from collections.abc import Iterator, Sequence
 from itertools import islice
+from typing import override
 
 import msgspec
 
@@ -17,7 +18,6 @@ from raftq.queues.features.message_options import MessageOption
 from raftq.queues.features.signals import COPY_CURSOR, SIGNAL, UNCOPIED, SignalCopy, Signals, TrackedSignal
 from raftq.queues.records import MessagePosition, QueueKey, QueueRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Maximum number of signals in one step, and the size of their values at which it takes no further signal.

@@ -14,7 +14,7 @@ signal is the first in WAKING with the name and with an end above the message's 
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
-from typing import Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple, override
 
 import msgspec
 
@@ -38,7 +38,6 @@ from raftq.queues.message_format import TIMED_OUT
 from raftq.queues.reads import Reads
 from raftq.queues.records import MessagePosition, MessageRange, QueueKey, QueueRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 from raftq.requests import ID_BYTES_MAX
 

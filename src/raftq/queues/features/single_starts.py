@@ -9,7 +9,7 @@ Owns the table STARTED. Invariant: a message with a record there is leased, and 
 
 from collections.abc import Iterator
 from itertools import groupby
-from typing import Final
+from typing import Final, override
 
 from raftq.queues import keys, retries
 from raftq.queues.command_base import ready_effects
@@ -17,7 +17,6 @@ from raftq.queues.features import results
 from raftq.queues.hooks import AttemptOutcome, Feature
 from raftq.queues.records import MessagePosition, MessageRange, QueueRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 from raftq.requests import STARTED_ONCE
 

@@ -7,7 +7,7 @@ still hold its message, and may be named only once. So a transaction that is sen
 
 from functools import reduce
 from operator import or_
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, override
 
 import msgspec
 
@@ -37,7 +37,6 @@ from raftq.queues.features.results import SMALL_BYTES_MAX, AckWithResults
 from raftq.queues.invariants import raise_invariant_broken
 from raftq.queues.leases import DONE, GONE, Ack, Extend, LeaseSlots, Nack, Reject, Release, Settle, Settled
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ gone.
 """
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, override
 
 from raftq.queues import dedup, keys, records, versions
 from raftq.queues.dedup import DedupRecord, decode_dedup
@@ -26,7 +26,6 @@ from raftq.queues.keys import table
 from raftq.queues.reads import Reads
 from raftq.queues.records import MessagePosition, QueueRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 from raftq.requests import DedupUntil
 

@@ -3,7 +3,7 @@
 A note of the queue holds the value that a worker has set. Any definition that names the setting removes that note.
 """
 
-from typing import Final
+from typing import Final, override
 
 from raftq.queues import versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, handles, unknown_queue
@@ -18,7 +18,6 @@ from raftq.queues.hooks import Feature, SettingsCommand
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueRecord, QueueSettings
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: The name of a note is this prefix and the name of the setting. Its text is the stored value.

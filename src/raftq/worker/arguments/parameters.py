@@ -7,8 +7,8 @@ instead.
 import functools
 import inspect
 import re
-import sys
 import typing
+from annotationlib import Format
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
@@ -145,11 +145,7 @@ def _refuse_method_without_object(function: Callable[..., Any]) -> None:
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
     """Return the function's signature, even if its annotations use names that are not imported."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        return inspect.signature(function, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function)
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
 def _varargs_getter(function: Callable[..., Any]) -> ArgumentGetter:

@@ -5,6 +5,7 @@ A job seems to hang if it has shown no progress for much longer than any success
 
 import asyncio
 import math
+import sys
 import traceback
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import dropwhile
@@ -17,7 +18,6 @@ from raftq.client.encoding.tracebacks import frames_of
 from raftq.client.log import Log, RateLimitedLog
 from raftq.worker.delivery import HandlerDelivery
 from raftq.worker.job_state import job_of
-from raftq.worker.threads.executor_threads import current_frames
 
 #: A job may take `FACTOR` times as long as the longest successful job, and at least `SECONDS_MIN`. `raftq why` has the
 #: same minimum, and then refers to the worker's log.
@@ -100,7 +100,7 @@ class HangWatch:
 
 def thread_stack(thread_id: int | None) -> str:
     """Return an empty text if there is no such thread."""
-    frame = None if thread_id is None else current_frames().get(thread_id)
+    frame = None if thread_id is None else sys._current_frames().get(thread_id)
     return "" if frame is None else _format(reversed(list(traceback.walk_stack(frame))))
 
 

@@ -12,7 +12,6 @@ import os
 import signal
 from collections.abc import Callable
 from contextlib import suppress
-from multiprocessing import resource_tracker
 from time import monotonic
 from typing import Any
 
@@ -226,9 +225,6 @@ class ChildProcess:
 
         Raises their exceptions, or NotStarted.
         """
-        # Start multiprocessing's resource tracker before blocking the signals below. In Python 3.11, starting the
-        # tracker unblocks signals.
-        resource_tracker.ensure_running()
         # Block the stop signals while the child starts. It inherits this signal mask, and unblocks them once it has
         # installed its signal handlers.
         blocked = signal.pthread_sigmask(signal.SIG_BLOCK, child.STOP_SIGNALS)

@@ -5,12 +5,10 @@ job may use any executor, so this module reads the stacks of the threads.
 """
 
 import asyncio
-import gc
 import sys
 import threading
 import traceback
 from concurrent.futures import Future
-from types import FrameType
 from typing import Any
 
 
@@ -39,22 +37,11 @@ class Leftovers:
         return {thread for call, thread in self._calls.items() if not call.done()}
 
 
-def current_frames() -> dict[int, FrameType]:
-    """Return the innermost frame of each thread, by the thread's id. Nothing else may read all stacks."""
-    was_enabled = gc.isenabled()
-    gc.disable()  # in Python 3.11, a garbage collection inside `_current_frames` can deadlock
-    try:
-        return sys._current_frames()
-    finally:
-        if was_enabled:
-            gc.enable()
-
-
 def running_calls() -> dict[Future[Any], int]:
     """Return the future and the thread id of each call that an executor is running."""
     return {
         item.future: thread
-        for thread, innermost in current_frames().items()
+        for thread, innermost in sys._current_frames().items()
         if thread != threading.get_ident()  # the worker itself may run in an executor
         for frame, _ in traceback.walk_stack(innermost)
         if frame.f_code.co_name == "run" and frame.f_globals.get("__name__") == "concurrent.futures.thread"

@@ -16,7 +16,7 @@ A named batch has one timer in WALL_TIMER while it is open, for its failure, and
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import chain
-from typing import Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple, override
 
 import msgspec
 
@@ -45,7 +45,6 @@ from raftq.queues.message_format import DeadLetter
 from raftq.queues.ready_messages import floor_key
 from raftq.queues.records import MessagePosition, MessageRange, QueueRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 from raftq.requests import When
 

@@ -10,6 +10,7 @@ CLEANUP_TIMER.
 """
 
 from collections.abc import Iterator
+from typing import override
 
 import msgspec
 
@@ -25,7 +26,6 @@ from raftq.queues.lease_selection import LeaseSelection
 from raftq.queues.ready_messages import floor_key
 from raftq.queues.records import MessagePosition, MessageRange, QueueRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Table: (queue, priority, first sequence number) at which parts were enqueued -> RemovedPartsRecord.

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from hashlib import blake2b
-from typing import ClassVar, Final
+from typing import ClassVar, Final, override
 
 import msgspec
 
@@ -18,7 +18,6 @@ from raftq.queues.features.groups import order_checks
 from raftq.queues.features.message_options import FollowUp, MessageOption, consecutive_runs
 from raftq.queues.records import MessagePosition
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Maximum number of named batches that run at the same time.

@@ -10,7 +10,7 @@ Invariant: when a batch completes, each of its follow-ups is either sent or drop
 """
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, override
 
 import msgspec
 
@@ -20,7 +20,6 @@ from raftq.queues.features import message_options
 from raftq.queues.features.message_options import FollowUp, MessageOption
 from raftq.queues.records import MessagePosition
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 from raftq.requests import When
 

@@ -19,6 +19,7 @@ from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import chain, islice
+from typing import override
 
 from raftq.queues import keys, message_format, records, versions
 from raftq.queues.command_base import Effect, Refused, handles
@@ -35,7 +36,6 @@ from raftq.queues.lease_selection import LeaseSelection
 from raftq.queues.leases import Nack, Settled, nack, settle_weight
 from raftq.queues.records import Head, MessageRange, QueueRecord, QueueSettings
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Table: queue -> wall time of its timer, for a queue that became fair and still has messages to move into subqueues.

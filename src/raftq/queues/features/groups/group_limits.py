@@ -18,6 +18,7 @@ reached it, and corrects up to `SKIPS_MAX` of their messages.
 
 from collections.abc import Iterable, Iterator
 from heapq import merge
+from typing import override
 
 from raftq.queues import keys, records, versions
 from raftq.queues.enqueue_part import EnqueuePart
@@ -45,7 +46,6 @@ from raftq.queues.message_format import group_of, unpack
 from raftq.queues.records import MessagePosition, MessageRange, QueueRecord, QueueSettings
 from raftq.queues.state import State
 from raftq.queues.timer_index import FirstKeyCaches
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Maximum value of a queue's `max_leased_per_group`.

@@ -10,7 +10,7 @@ A purge gives a queue a new number, but keeps these records, because they are st
 A change of the window's length starts a new window.
 """
 
-from typing import Final
+from typing import Final, override
 
 from raftq.queues import records
 from raftq.queues.expiry import TIMER_LOOKUPS
@@ -22,7 +22,6 @@ from raftq.queues.features.results import queues_in
 from raftq.queues.hooks import Feature
 from raftq.queues.records import QueueRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 
 #: Number of buckets into which the sliding window is divided.
 BUCKETS: Final = 100

@@ -11,6 +11,7 @@ but gets its old *place* in the group.
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import chain
+from typing import override
 
 from raftq.queues import message_format, retries, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles, ready_effects, unknown_queue
@@ -24,7 +25,6 @@ from raftq.queues.message_format import DeadLetter
 from raftq.queues.reads import Reads
 from raftq.queues.records import MessagePosition, MessageRange, QueueKey, QueueRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 from raftq.requests import ID_BYTES_MAX
 

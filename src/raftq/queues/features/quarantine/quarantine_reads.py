@@ -1,6 +1,6 @@
 """Queries about quarantines. They read only the records of queues, because other records may be corrupt."""
 
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 from raftq.queues import keys
 from raftq.queues.features.quarantine import owners
@@ -8,7 +8,6 @@ from raftq.queues.features.quarantine.owners import OwnerKind
 from raftq.queues.features.quarantine.quarantines import HOLDING_SUFFIX, Quarantine, Quarantines, holding_queue
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueRecord
-from raftq.queues.typing_compat import override
 
 
 class QuarantineInfo(NamedTuple):

@@ -3,6 +3,8 @@
 The schedule may get another target before a retry arrives. So the reply is cached by the name of the schedule.
 """
 
+from typing import override
+
 from raftq.queues import repeated_requests, versions
 from raftq.queues.command_base import (
     HANDLER_SPECS,
@@ -19,7 +21,6 @@ from raftq.queues.features import partitions
 from raftq.queues.features.schedules.schedules import ScheduleKey
 from raftq.queues.features.topics.publishing import Publish
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 

@@ -8,7 +8,7 @@ none does.
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import sha256
 from itertools import count as counting
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 import msgspec
 
@@ -35,7 +35,6 @@ from raftq.queues.features.topics.topics import TopicKey, Topics
 from raftq.queues.invariants import raise_invariant_broken
 from raftq.queues.records import QueueRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Limits of one publish. `COPIES_MAX` limits the work: copying a plain message into one queue costs 1 (about 3 µs), and

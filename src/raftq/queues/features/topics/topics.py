@@ -9,6 +9,7 @@ deleted queue.
 from collections.abc import Iterator
 from functools import lru_cache
 from itertools import islice
+from typing import override
 
 import msgspec
 
@@ -25,7 +26,6 @@ from raftq.queues.queue_lifecycle import DefineQueue
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueKey
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Table of topics: topic key -> TopicRecord.

@@ -1,6 +1,6 @@
 """Remembers in memory which messages were discarded, because their queue has no dead-letter queue."""
 
-from typing import Final
+from typing import Final, override
 
 import msgspec
 
@@ -8,7 +8,6 @@ from raftq.queues import message_format
 from raftq.queues.expiry import RETENTION
 from raftq.queues.records import MessageRange, QueueRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.queues.views.celery_queues import is_celery_queue
 from raftq.queues.views.handler_names import handler_of
 from raftq.queues.views.trackers.observer import QueueObserver, guarded

@@ -7,7 +7,7 @@ never reach the tracker.
 
 from collections.abc import Iterator
 from itertools import islice
-from typing import Final
+from typing import Final, override
 
 import msgspec
 
@@ -17,7 +17,6 @@ from raftq.queues.leases import Ack
 from raftq.queues.message_format import UnpackedMessage
 from raftq.queues.records import MessagePosition, MessageRange, QueueRecord, decode_bits
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.queues.views.handler_names import handler_of
 from raftq.queues.views.trackers.observer import QueueObserver, guarded
 from raftq.replication.state_machine import Meta

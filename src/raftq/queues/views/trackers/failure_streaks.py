@@ -10,7 +10,7 @@ exception would stop every node. So each of its entry points catches `OBSERVER_B
 
 from collections import OrderedDict
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, override
 
 import msgspec
 import structlog
@@ -24,7 +24,6 @@ from raftq.queues.leases import Ack, ReleaseLater
 from raftq.queues.reads import Reads
 from raftq.queues.records import MessageRange, QueueRecord, WorkerLeaseRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.queues.views.diagnostics import diagnose
 from raftq.replication.state_machine import Meta
 

@@ -9,12 +9,11 @@ exception would stop every node. So its entry points are `guarded`, unless their
 
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Any, Concatenate, Final
+from typing import Any, Concatenate, Final, override
 
 from raftq.queues.hooks import Feature
 from raftq.queues.invariants import OBSERVER_BUGS, InvariantBroken
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 
 #: Maximum number of records in one tracker. The least recently used record is evicted.
 QUEUES_MAX: Final = 1_000

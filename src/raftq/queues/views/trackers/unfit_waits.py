@@ -9,7 +9,7 @@ The index is only a hint: `views/unfit_offers.py` verifies each entry, and a job
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, override
 
 import msgspec
 
@@ -18,7 +18,6 @@ from raftq.queues.features.results import JOB, Results, decode_job
 from raftq.queues.hooks import AttemptOutcome
 from raftq.queues.records import MessagePosition, MessageRange, QueueRecord
 from raftq.queues.state import State
-from raftq.queues.typing_compat import override
 from raftq.queues.views.trackers.observer import QueueObserver, guarded
 from raftq.replication.state_machine import Meta
 from raftq.requests import UNFIT_KEY, UnfitWait
@@ -78,12 +77,12 @@ class UnfitWaits(QueueObserver[WaitingJobs]):
     @override
     def on_attempt_end(
         self,
-        meta: Meta,  # noqa: ARG002
+        meta: Meta,
         queue: QueueRecord,
         ranges: list[MessageRange],
-        lease_id: int,  # noqa: ARG002
+        lease_id: int,
         outcome: AttemptOutcome,
-        reason: str,  # noqa: ARG002
+        reason: str,
     ) -> None:
         if outcome == "released" and queue.number in self._results.queues:
             self._on_release(queue, ranges)
