@@ -134,7 +134,8 @@ def _standby(nodes: cluster.Cluster, condition: str) -> Iterator[None]:
 
 
 def _status(nodes: cluster.Cluster) -> dict[str, Any]:
-    return next(node for node in nodes.view(nodes.leader())["nodes"] if node["id"] == _NAME)
+    members: list[dict[str, Any]] = nodes.view(nodes.leader())["nodes"]
+    return next(node for node in members if node["id"] == _NAME)
 
 
 class _Link(socketserver.ThreadingTCPServer):

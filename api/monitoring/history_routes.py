@@ -106,7 +106,8 @@ def _respond_with_marks(ctx: RequestContext, samples: Samples, range_ms: int, ma
 
 
 def _respond(ctx: RequestContext, samples: Samples, **extra: Any) -> Response:
-    return ctx.respond(HistoryResponse(samples.until_ms, **extra | samples.values))
+    fields: dict[str, Any] = extra | samples.values
+    return ctx.respond(HistoryResponse(samples.until_ms, **fields))
 
 
 def _pause_mark(action: Action) -> HistoryMark | None:

@@ -83,7 +83,7 @@ def _description(ctx: RequestContext, host: str | None) -> response_schemas.Clus
     if ctx.shared.is_replaced:
         urls = [""] * len(urls)
     nodes = [
-        response_schemas.PeerStatus(**msgspec.structs.asdict(peer) | {"api_url": url})
+        msgspec.structs.replace(response_schemas.PeerStatus(**msgspec.structs.asdict(peer)), api_url=url)
         for peer, url in zip(status.peers, urls, strict=True)
     ]
     members = ctx.shared.members

@@ -36,16 +36,15 @@ def _entry_type(kind: Any) -> type[msgspec.Struct] | None:
 
 def decode(body: bytes, kind: type[msgspec.Struct]) -> Steps[msgspec.Struct]:
     """Decode the input of an operation. Raises the errors of msgspec."""
-    decoded: msgspec.Struct
+    decoder: msgspec.json.Decoder[msgspec.Struct] = _decoder(kind)
     if len(body) <= STEP_BYTES or body.count(b",") <= _COMMAS_MAX:
-        decoded = _decoder(kind).decode(body or b"{}")
-        return decoded
+        return decoder.decode(body or b"{}")
     yield
     fields: dict[str, msgspec.Raw] = msgspec.structs.asdict(_decoder(_raw_fields(kind)).decode(body))
     large = {name: bytes(raw) for name, raw in fields.items() if len(raw) > STEP_BYTES and memoryview(raw)[0] in b"[{"}
     emptied = {name: msgspec.Raw(text[:1] + text[-1:]) for name, text in large.items()}
     yield
-    decoded = _decoder(kind).decode(msgspec.json.encode({name: raw for name, raw in (fields | emptied).items() if raw}))
+    decoded = decoder.decode(msgspec.json.encode({name: raw for name, raw in (fields | emptied).items() if raw}))
     for field in msgspec.structs.fields(kind):
         if field.name in large:
             yield from _fill(getattr(decoded, field.name), large[field.name], field.type)

@@ -14,7 +14,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from itertools import count
 from random import Random
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, cast
 
 import msgspec
 
@@ -707,7 +707,7 @@ class SimClient:
             op.view = await self._attempt(op, partial(self._cluster.read, op.node, query.run_on_view), 1.0)
             self._returned(op)
             if op.outcome == "ok" or self._clients.stopped:
-                return op.view
+                return cast("ReadResult | None", op.view)
             await asyncio.sleep(0.05 * self._rng.random())
         return None
 

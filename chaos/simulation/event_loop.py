@@ -14,7 +14,7 @@ import struct
 
 # typeshed marks this function as private, but a custom event loop needs it to register itself as the running loop.
 from asyncio.events import _set_running_loop
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine
 from heapq import heappop, heappush
 from random import Random
 from typing import Any, Final
@@ -337,11 +337,13 @@ class NodeLoop(asyncio.AbstractEventLoop):
 
     def create_task[T](
         self,
-        coro: Coroutine[Any, Any, T] | Generator[Any, None, T],
+        coro: Coroutine[Any, Any, T],
         *,
         name: str | None = None,
         context: contextvars.Context | None = None,
+        eager_start: bool | None = None,
     ) -> asyncio.Task[T]:
+        assert not eager_start, "the simulated loop starts no task eagerly"
         if self._closed:
             coro.close()
             raise RuntimeError("the process is gone")

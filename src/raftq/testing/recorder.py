@@ -111,7 +111,7 @@ class Recorder:
         self._routes = SimulatedRoutes(self._jobs, lambda: self.messages)
         self._breakers = CircuitBreakers(lambda: self._jobs.now_seconds)
         self._eager_run = threading.Lock()
-        self._patches = (
+        self._patches: tuple[Any, ...] = (
             patch.object(AiohttpTransport, "send", self._respond),
             patch.object(AiohttpTransport, "_opened", _refuse_connection),
             patch.object(PayloadCodec, "is_suspended", True),

@@ -158,7 +158,8 @@ class HandlerDelivery(Delivery):
             self.check_revocation()
         if method.__name__ in _CONFIRMATIONS:
             coroutine = self._confirm(functools.partial(method, self._wrapped, *arguments, **options))
-            coroutine.__qualname__ = method.__qualname__  # for the error about a missing `await`
+            # For the error about a missing `await`.
+            coroutine.__qualname__ = method.__qualname__  # type: ignore[attr-defined]
         else:
             coroutine = method(self._wrapped, *arguments, **options)
         _note_failure(self._wrapped, method.__name__, options)

@@ -29,7 +29,7 @@ def show(folder: ClusterFolder, deployment: Deployment) -> None:
     cas = credentials.read_certificates(folder.path / CA)
     secrets = credentials.read_secrets(folder.path / SECRET)
     signing = folder.signing_ca()
-    rows = [
+    rows: list[tuple[str, ...]] = [
         ("node", "cluster", "expires", "signed by", "trusts", "secret"),
         ("(folder)", folder.cluster_id(), "-", _ids([signing] if signing else []), _ids(cas), secrets.stage),
     ]

@@ -50,7 +50,7 @@ class LoopThread:
             self._blocked_seconds, partial(_flush_at_exit, self._client), on_start, avoids_uvloop=True
         )
         when_dropped = weakref.finalize(self, background.stop_soon, self._client.close)
-        when_dropped.atexit = False  # type: ignore[misc] # typeshed takes it for a slot
+        when_dropped.atexit = False
         return background
 
     def _current_background(self) -> BackgroundLoop:

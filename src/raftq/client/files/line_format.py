@@ -91,10 +91,13 @@ def json_message(line: bytes) -> NewMessage:
     text = bytes(decoded.body)
     encoding = decoded.encoding
     body = text.decode() if encoding is None else msgspec.json.decode(text, type=str)
-    fields = structs.asdict(decoded) | {"attributes": decoded.attributes or {}}
+    fields = structs.asdict(decoded)
+    fields["attributes"] = decoded.attributes or {}
     if encoding == "base64":
-        return NewMessage(**fields | {"body": b64decode(body, validate=True), "encoding": None})
-    return NewMessage(**fields | {"body": body, "encoding": "json"})
+        fields.update(body=b64decode(body, validate=True), encoding=None)
+    else:
+        fields.update(body=body, encoding="json")
+    return NewMessage(**fields)
 
 
 def pointer_message(pointer: Pointer, *, open_end: bool) -> NewMessage:

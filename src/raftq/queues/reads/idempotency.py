@@ -27,7 +27,8 @@ class IdempotencyReads(PeekReads):
         """
         if (number := self._ids_number(key)) is None:
             return
-        for tag in sorted({kind.request_tag() for kind in (Enqueue, *Enqueue.__subclasses__())}):
+        kinds: list[type[Enqueue]] = [Enqueue, *Enqueue.__subclasses__()]
+        for tag in sorted({kind.request_tag() for kind in kinds}):
             start = len(keys.request(number, tag, ""))
             first = keys.request(number, tag, prefix)
             for request, value in islice(self._state.txn.scan(first, first + b"\xff"), limit):

@@ -298,13 +298,14 @@ def content_of(body: Any, unconverted: Hashable = None) -> Hashable:
 
     unconverted: the content of the body as it has arrived. It stands for a body whose fields can be read only once.
     """
-    if type(body) in (str, bytes, int):
-        return type(body), body
+    kind: type = type(body)
+    if kind in (str, bytes, int):
+        return kind, body
     try:
-        return type(body), _encode(body)
+        return kind, _encode(body)
     except Exception:  # the program's own type
         if unconverted is not None and dump_uses_up(body):
-            return type(body), unconverted
+            return kind, unconverted
         return id(body), None
 
 

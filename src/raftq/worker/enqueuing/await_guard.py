@@ -37,7 +37,8 @@ def guarded[T](coroutine: Coroutine[Any, Any, T], call: str, instead: str | None
         loop.call_later(UNAWAITED_SECONDS, _warn_if_kept, weakref.ref(guard))
 
     outer = guard.run()
-    outer.__qualname__ = call  # for Python's warning, and for the failure of a job that drops the call
+    # For Python's warning, and for the failure of a job that drops the call.
+    outer.__qualname__ = call  # type: ignore[attr-defined]
     return outer
 
 

@@ -582,7 +582,8 @@ class WorkerRun:
         """Handle the queue's next message, which is the released suspect unless another worker has taken it."""
         queue = self._client_of(binding).queue(binding.queue)
         delivery = None
-        async with queue.consume(**binding.options | {"prefetch": 0}) as consumer:
+        options: dict[str, Any] = binding.options | {"prefetch": 0}
+        async with queue.consume(**options) as consumer:
             consumer.serve(binding.work)
             with suppress(TimeoutError):
                 async with asyncio.timeout(LEASE_AGAIN_SECONDS):

@@ -100,7 +100,7 @@ class DirectConnection:
         self._descriptor = connected.fileno()
         # Ctrl-C can strike anywhere, so that the holder of the lock never closes the socket.
         when_dropped = weakref.finalize(self, connected.close)
-        when_dropped.atexit = False  # type: ignore[misc] # typeshed takes it for a slot
+        when_dropped.atexit = False
 
     async def set_up(self, host: str) -> None:
         """Raises OSError, also for a certificate that is not trusted."""
