@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from os.path import commonprefix
 from typing import NamedTuple
 
 import msgspec
@@ -35,8 +34,16 @@ class Application(NamedTuple):
         )
 
 
+def _common_prefix(keys: Sequence[str]) -> str:
+    prefix = min(keys, default="")
+    last = max(keys, default="")
+    while not last.startswith(prefix):
+        prefix = prefix[:-1]
+    return prefix
+
+
 async def query_applications(node: Node, consumers: ConsumerTracker, keys: Sequence[str]) -> dict[str, Application]:
-    prefix = commonprefix(keys)
+    prefix = _common_prefix(keys)
     request = msgspec.msgpack.encode(prefix)
     peer_starts, peer_handlers = await asyncio.gather(
         query_peers(node, STARTS_CALL, request, seconds=_TIMEOUT_SECONDS),
