@@ -1,4 +1,4 @@
-// A worker in JavaScript, for Node 18 or newer. It sends one invite at a time, and needs no packages.
+// A worker in JavaScript, for Node.js 26 or newer. It sends one invite at a time, and needs no packages.
 //
 //     RAFTQ_URL=http://127.0.0.1:7701,http://127.0.0.1:7702 node examples/worker.mjs
 

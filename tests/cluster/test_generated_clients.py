@@ -40,12 +40,12 @@ def pip_install(package: str) -> None:
 @host_network()
 def npm_install(*packages: str) -> None:
     options = "--prefix=.", "--no-audit", "--no-fund", "--ignore-scripts"
-    run("npm", "install", *options, "typescript@5.9.3", "@types/node@20.19.0", *packages)
+    run("npm", "install", *options, "@types/node@26.6.13", *packages)
 
 
 def run_typescript(program: str, *arguments: str) -> str:
     shutil.copy(PROGRAMS / f"{program}.ts", ".")
-    run("node_modules/.bin/tsc", "--strict", "--target", "es2022", "--module", "node16", f"{program}.ts")
+    run("node_modules/.bin/tsc", "--strict", "--module", "nodenext", "--types", "node", f"{program}.ts")
     return run("node", f"{program}.js", *arguments)
 
 
@@ -66,14 +66,15 @@ def access(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[st
 
 
 def test_the_typescript_client_of_openapi_generator_works(access: tuple[str, str]) -> None:
-    pip_install("openapi-generator-cli==7.26.0")
-    npm_install()
+    pip_install("openapi-generator-cli==7.29.0")
+    npm_install("typescript@7.1.2")
     run("openapi-generator-cli", "generate", "-g", "typescript-fetch", "-i", "openapi.json", "-o", "client")
     assert json.loads(run_typescript("typescript_fetch", *access)) == EXPECTED
 
 
 def test_the_client_of_openapi_typescript_works(access: tuple[str, str]) -> None:
-    npm_install("openapi-typescript@7.13.0", "openapi-fetch@0.15.0")
+    # openapi-typescript requires TypeScript 5.
+    npm_install("typescript@5.9.3", "openapi-typescript@7.13.0", "openapi-fetch@0.17.0")
     run("node_modules/.bin/openapi-typescript", "openapi.json", "-o", "schema.d.ts")
     assert json.loads(run_typescript("openapi_fetch", *access)) == EXPECTED
 

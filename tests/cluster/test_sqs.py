@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("lasting_leader")]
 PROGRAMS = Path(__file__).parents[1] / "api" / "sqs" / "programs"
 #: The last version whose boto3 speaks the query protocol.
 QUERY = ("boto3==1.28.80", "botocore==1.31.80", "urllib3<2.1")
-NODE = "@aws-sdk/client-sqs@3.917.0"
+NODE = "@aws-sdk/client-sqs@3.1197.0"
 MESSAGES = 60
 
 Run = Callable[..., subprocess.Popen[str]]
