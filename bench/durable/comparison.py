@@ -142,7 +142,8 @@ def _describe_method(jobs: int, rounds: int, versions: Mapping[str, str]) -> lis
         "many connections. The manuals leave batch sizes and concurrency open, so these come from trials. Tuned "
         "raftq has "
         f"`concurrency={Raftq.CONCURRENCY['async']}` for the async drain, `concurrency={Raftq.CONCURRENCY['blocking']}`"
-        " otherwise, and `Worker(AsyncClient())` in the producer. PGQueuer does not limit its concurrency, and uses "
-        "asyncpg for async calls. Producers and tuned workers use uvloop, as PGQueuer's worker does by default."
+        " otherwise, and `Worker(AsyncClient())` in the producer. PGQueuer runs up to 100 jobs at a time, or "
+        "twice its batch size if that is more. It uses asyncpg for async calls. Producers and tuned workers use "
+        "uvloop, as PGQueuer's worker does by default."
     )
     return [systems, jobs_and_loads, tuning]

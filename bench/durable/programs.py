@@ -192,7 +192,7 @@ class PgQueuer(Program):
             self._pooled_queries = self._library.Queries(driver)
 
         connection = stack.enter_context(psycopg.connect(self.setup.database_url, autocommit=True))
-        blocking_driver = import_module("pgqueuer.db").SyncPsycopgDriver(connection)
+        blocking_driver = self._library.SyncPsycopgDriver(connection)
         self._blocking_queries = import_module("pgqueuer.queries").SyncQueries(blocking_driver)
 
     def enqueue(self, number: int) -> None:
@@ -230,8 +230,7 @@ class PgQueuer(Program):
     async def _start_watcher(self) -> Any:
         driver = self._library.AsyncpgDriver(await _connect_asyncpg(self.setup, self._stack))
         options = {"debounce": timedelta(0)} if self.setup.is_tuned else {}
-        completion = import_module("pgqueuer.core.completion")
-        watcher = completion.CompletionWatcher(driver, queries=self._library.Queries(driver), **options)
+        watcher = self._library.CompletionWatcher(queries=self._library.Queries(driver), **options)
         return await self._stack.enter_async_context(watcher)
 
     async def unfinished(self) -> int:
