@@ -45,14 +45,14 @@ from raftq.chaos.simulation.faults import (
 from raftq.chaos.simulation.history import NodeView, Op, ReadResult, Violation
 from raftq.chaos.simulation.nemesis import Nemesis
 from raftq.chaos.simulation.network import Network
-from raftq.chaos.simulation.node import SimNode
+from raftq.chaos.simulation.node import OLDER_VERSION, SimNode
 from raftq.chaos.simulation.pairs import copies
 from raftq.chaos.simulation.pairs import faults as pair_faults
 from raftq.chaos.simulation.pairs.run import PairNemesis
 from raftq.chaos.simulation.run_results import Failure, Options, Result
 from raftq.chaos.simulation.trace import Trace
 from raftq.queues.commands import Command
-from raftq.queues.versions import VERSION_MAX, VERSION_MIN
+from raftq.queues.versions import VERSION_MAX
 from raftq.queues.views.view import View
 from raftq.replication.halts.failures import EntryFailed
 from raftq.replication.peer_messages import PeerMessage
@@ -185,8 +185,8 @@ class Simulation:
         self.clients = NodeLoop(scheduler, true_clock, rng, self._unexpected)  # type: ignore[abstract]
         spares = [f"m{number}" for number in range(1, 1 + _SPARES + has_procedures)]
         self.nodes = {name: SimNode(self, name, folder / name) for name in (*self._names, *spares)}
-        # Half of the seeds begin with the rules of the previous release, so that an upgrade can be among their faults.
-        version = VERSION_MIN if rng.random() < 0.5 else VERSION_MAX
+        # Half of the seeds begin with older rules, so that an upgrade can be among their faults.
+        version = OLDER_VERSION if rng.random() < 0.5 else VERSION_MAX
         # Runs that aim at one subject mostly test today's rules.
         is_aimed = (
             self._contained == containment_faults.DAMAGE

@@ -10,15 +10,17 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from raftq.queues.versions import VERSION_MAX, VERSION_MIN
+from raftq.queues.versions import VERSION_MAX
 from raftq.replication import health_checks, maintenance
 from raftq.replication.replica import NotLeader
 from tests.replication.replicas import Replicas, enqueue, lease
 from tests.support.waiting import until
 
-THIS = {"version": "this", "machine_version": VERSION_MAX, "machine_version_min": VERSION_MIN}
-PREVIOUS = {"version": "previous", "machine_version": VERSION_MIN, "machine_version_min": 0}
-TOO_OLD = {"version": "0.1.0", "machine_version": VERSION_MIN - 1, "machine_version_min": 0}
+#: Stands for `VERSION_MIN`, which equals `VERSION_MAX` until a release has a new rule.
+FLOOR = VERSION_MAX - 1
+THIS = {"version": "this", "machine_version": VERSION_MAX, "machine_version_min": FLOOR}
+PREVIOUS = {"version": "previous", "machine_version": FLOOR, "machine_version_min": 0}
+TOO_OLD = {"version": "0.1.0", "machine_version": FLOOR - 1, "machine_version_min": 0}
 
 
 @asynccontextmanager
@@ -38,7 +40,7 @@ async def at_version_1(cluster: Replicas) -> tuple[str, str]:
     """Start n1 and n2 as the previous release, store a message, and return the leader and the follower."""
     for name in ("n1", "n2"):
         node = await cluster.start(name, **PREVIOUS)
-        node._applier.switch_version = lambda: None  # 0.16.0 raises nothing until it has met every member
+        node._applier.switch_version = lambda: None  # as a leader with a lower minimum does while a member is absent
 
     leader = await cluster.leader()
     await leader.propose(enqueue(b"old"))
@@ -58,14 +60,14 @@ async def test_a_leader_raises_the_version_to_the_floor_without_an_absent_member
             await cluster.start(name, **THIS)
 
         leader = await cluster.leader()
-        assert (await leader.read()).version == VERSION_MIN
+        assert (await leader.read()).version == FLOOR
         await until(lambda: leader.status().upgrade_waits_for == ["n3"])
 
         # The absent member may still run the previous release, and must be able to return.
         absent = await cluster.start("n3", **PREVIOUS)
-        await until(lambda: absent.status().ready and absent.stale().version == VERSION_MIN)
+        await until(lambda: absent.status().ready and absent.stale().version == FLOOR)
         assert not cluster.fatal
-        assert (leader.status().machine_version, leader.status().upgrade_waits_for) == (VERSION_MIN, ["n3"])
+        assert (leader.status().machine_version, leader.status().upgrade_waits_for) == (FLOOR, ["n3"])
 
         # The switch does not wait for the next periodic check.
         monkeypatch.setattr(health_checks, "_CHECK_SECONDS", 3600)
@@ -93,7 +95,7 @@ async def test_a_new_cluster_keeps_the_rules_of_a_founder_of_the_previous_releas
         leader = await cluster.leader()
         await leader.propose(enqueue(b"first"))
 
-        assert leader.status().machine_version == VERSION_MIN
+        assert leader.status().machine_version == FLOOR
         await until(lambda: leader.status().upgrade_waits_for == ["n2", "n3"])
 
 
@@ -123,8 +125,8 @@ async def test_a_follower_takes_over_from_a_leader_that_keeps_an_old_version(
         upgraded = await cluster.start(follower, **THIS)
 
         await until(lambda: upgraded.status().ready)
-        assert (await upgraded.read()).version == VERSION_MIN
-        await until(lambda: cluster.running[old_leader].stale().version == VERSION_MIN)
+        assert (await upgraded.read()).version == FLOOR
+        await until(lambda: cluster.running[old_leader].stale().version == FLOOR)
         assert len((await upgraded.propose(lease())).details) == 1
 
 
@@ -139,7 +141,7 @@ async def test_a_follower_serves_under_a_leader_of_the_previous_release_at_its_v
         await until(lambda: upgraded.status().ready)
         await upgraded.propose(enqueue(b"new"))
         assert not upgraded._members.leader_keeps_old_version()
-        assert upgraded.stale().version == VERSION_MIN
+        assert upgraded.stale().version == FLOOR
 
 
 async def test_a_peer_that_is_too_old_is_refused_and_both_sides_log_why(tmp_path: Path) -> None:
