@@ -1,6 +1,7 @@
 """The manual's upgrades work as printed: node by node from the previous release, and with all nodes stopped from any.
 
-The releases come from the history of the repository, so a clone without it skips these tests.
+The releases come from the history of the repository, so a clone without it skips these tests. The previous release
+runs on its own version of Python, with its locked dependencies.
 `make test SUITE=upgrades` upgrades from every release. Other runs take one older release as a sample.
 """
 

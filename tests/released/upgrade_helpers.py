@@ -15,6 +15,7 @@ from raftq.common.node_process import spawn_node, wait_until_ready
 from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask
 from tests.support.clusters import Layout
+from tests.support.network import host_network
 
 ROOT = Path(__file__).parents[2]
 RELEASES = {
@@ -37,6 +38,8 @@ RELEASES = {
     "0.17.0": "82e15c5c",
 }
 NEWEST = max(RELEASES, key=Version)
+#: The version of Python on which the releases without a file `.python-version` ran.
+FIRST_PYTHON = "3.11"
 NODES = ("n1", "n2", "n3")
 
 
@@ -49,6 +52,7 @@ class Installation:
         command.write_text(f'#!/bin/sh\nexec {shlex.quote(python)} -P -m raftq.cli "$@"\n')
         command.chmod(0o700)
         self.folder = folder
+        self._python = python
         self.command = str(command)
         self.environ = {name: value for name, value in os.environ.items() if not name.startswith("RAFTQ_")}
         self.environ |= {"PYTHONPATH": str(source / "src"), "PATH": f"{folder}{os.pathsep}{os.environ['PATH']}"}
@@ -56,7 +60,7 @@ class Installation:
         self.environ |= {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(folder.parent / "bytecode")}
 
     def start(self, program: str, url: str) -> subprocess.Popen[bytes]:
-        command = [sys.executable, "-P", "-c", program, url]
+        command = [self._python, "-P", "-c", program, url]
         return subprocess.Popen(command, env=self.environ, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
     def run(self, line: str, url: str, code: int = 0) -> str:
@@ -144,8 +148,26 @@ def export_release(version: str, source: Path) -> Path:
     return source
 
 
+@host_network()
+def locked_python(source: Path) -> str:
+    """Create an environment with the Python and the locked dependencies of a release, and return its interpreter."""
+    version_file = source / ".python-version"
+    version = version_file.read_text().strip() if version_file.exists() else FIRST_PYTHON
+    base = subprocess.check_output([ROOT / ".ci/toolchain", "python", version], text=True).strip()
+
+    uv = [sys.executable, "-m", "uv", "--quiet"]
+    python = str(source / ".venv/bin/python")
+    lock = source / "deploy/requirements.lock"
+    subprocess.run([*uv, "venv", "--no-project", "--python", base, source / ".venv"], check=True)
+    subprocess.run([*uv, "pip", "install", "--python", python, "--require-hashes", "-r", lock], check=True)
+    return python
+
+
 def install(version: str, folder: Path) -> Installation:
-    installation = Installation(export_release(version, folder / f"source-{version}"), folder / f"raftq-{version}")
+    """The previous release runs beside new nodes, so it gets the environment that its users have."""
+    source = export_release(version, folder / f"source-{version}")
+    python = locked_python(source) if version == NEWEST else sys.executable
+    installation = Installation(source, folder / f"raftq-{version}", python)
     assert version in installation.run("raftq --version", "")
     return installation
 
