@@ -18,13 +18,6 @@ pytestmark = [pytest.mark.extended, pytest.mark.timeout(1800)]
 COMMIT = RELEASES[NEWEST]
 #: Without the release's source, `import raftq` can find only today's.
 PATHS = ("README.md", "docs", "examples", "tests", "pyproject.toml")
-#: The release's tests import these internal modules. Its pages and examples import none of them.
-MOVED_MODULES = {
-    "raftq.client.worker.tasks import django_support": "raftq.worker.enqueuing import django_outbox as django_support",
-    "raftq.client.fixtures": "raftq.testing.fixtures",
-    "raftq.client.testing": "raftq.testing",
-    "raftq.client.worker": "raftq.worker",
-}
 #: The tests of the README, the tutorial and the example applications, and a pattern that leaves out those of faults.
 APPLICATION_TESTS = ("readme", "tutorial", "celery", "applications", "imports_example", "shop", "outbox")
 SELECTION = "readme or as_printed or old_task or message_was_lost or imports_example or return_links or every_payment"
@@ -38,17 +31,6 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
     folder = tmp_path_factory.mktemp("manual")
     subprocess.run(["tar", "-xf", "-", "-C", folder], input=archive.stdout, check=True)
-
-    for file in [folder / "pyproject.toml", *folder.glob("tests/**/*.py")]:
-        text = file.read_text(encoding="utf-8")
-        for old, new in MOVED_MODULES.items():
-            text = text.replace(old, new)
-        file.write_text(text, encoding="utf-8")
-
-    # This example of a refusal passes a date without an annotation, which is now accepted. A set is still refused.
-    page = folder / "docs/writing-jobs/bodies.md"
-    text = page.read_text(encoding="utf-8").replace('{"day": date(2027, 1, 4)}', '{"day": {date(2027, 1, 4)}}')
-    page.write_text(text, encoding="utf-8")
     return folder
 
 
