@@ -17,7 +17,7 @@ from raftq.api.diagnosis.metrics_summary import CauseLabels
 Translation = Mapping[CauseType, CauseType]
 
 #: The suffix that nodes of the previous release send. They know each type without `added`.
-_BASE_RELEASE: Final = "0.13"
+_BASE_RELEASE: Final = "0.17"
 #: The releases that have added types, oldest first. Each is also the suffix of the requests of its nodes.
 RELEASES: Final = sorted(
     {_BASE_RELEASE, *(template.added.release for template in TEMPLATES.values() if template.added)},
