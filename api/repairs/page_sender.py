@@ -16,8 +16,6 @@ from raftq.queues.features.queue_export import MessageCopy
 
 #: HTTP statuses with which the cluster refuses the content of a message.
 _BAD_CONTENT: Final = (HTTPStatus.REQUEST_ENTITY_TOO_LARGE, HTTPStatus.UNPROCESSABLE_ENTITY)
-#: The fields that the previous release refuses. A message is then sent without them, as the report says.
-_NEWER_FIELDS: Final = ("dead_letter_then",)
 
 #: Sends (queue, fields of the messages, request id) in one request. It clears the fields that it could not send.
 Enqueue = Callable[[str, list[dict[str, Any]], str], Awaitable[list[CopyResult]]]
@@ -77,8 +75,6 @@ class PageSender:
         except self._refusal as error:
             if error.status not in _BAD_CONTENT:
                 raise
-            if error.status == HTTPStatus.UNPROCESSABLE_ENTITY and _drop_newer_field(items, error.detail):
-                return await self._try(items, request_id, ids)
             return str(error.detail)
         for item, result in zip(items, results, strict=False):
             if result.outcome == "refused":
@@ -96,11 +92,3 @@ class PageSender:
             if self._on_result is not None:
                 self._on_result(item, result)
         return None
-
-
-def _drop_newer_field(items: Sequence[Outgoing], refusal: str) -> bool:
-    """Remove the field that the refusal names from the messages. Return whether any message had the field."""
-    found = [(item, name) for item in items for name in _NEWER_FIELDS if name in refusal and name in item.fields]
-    for item, name in found:
-        del item.fields[name]
-    return bool(found)

@@ -56,7 +56,7 @@ async def _remove_stops(ctx: RequestContext, command: SkipFailed) -> int:
     view = await up_to_date_view(ctx)
     count = 0
     for key in _partition_keys(view, ctx.queue):
-        has_more = view.version >= SkipFailed.since  # before that version, no group has stopped
+        has_more = True
         while has_more:
             reply, _ = await propose(ctx, replace(command, queue=key), replies.FailedSkipped, ctx.queue)
             has_more = reply.has_more

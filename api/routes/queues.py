@@ -26,7 +26,7 @@ from raftq.api.request.reads import (
 )
 from raftq.api.routes import group_pauses, stats
 from raftq.api.routes.group_limit_advice import move_advice
-from raftq.queues import commands, replies, versions
+from raftq.queues import commands, replies
 from raftq.queues.commands import Backoff, QueueSettings
 from raftq.queues.features.groups.group_pauses import Stop
 from raftq.queues.features.pauses import Pause
@@ -102,7 +102,6 @@ async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes
     dead = command.settings.dead_letter_queue
     dlq_applied = reply.settings is not None and reply.settings.dead_letter_queue == dead
     info = None
-    version = ctx.shared.version
     pause: response_schemas.Pause | UnsetType = UNSET
     target: str | UnsetType = UNSET
     inherited: float | UnsetType = UNSET
@@ -111,7 +110,6 @@ async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes
         await ctx.node.replica.read()  # a follower may not have applied the change yet
     with suppress(ReplicaError):
         view = ctx.node.replica.stale()
-        version = view.version
         info = view.queue(queue)
         pause = UNSET if info is None else _pause_response(ctx, view, info)
         target = dead_letters_to(view, queue, reply.settings)
@@ -128,7 +126,7 @@ async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes
     response = queue_response(
         queue, reply.settings or command.settings, options, partitions, pause=pause, target=target, inherited=inherited
     )
-    return ctx.respond(for_version(response, version), 201 if reply.created else 200)
+    return ctx.respond(response, 201 if reply.created else 200)
 
 
 async def _add_move_advice(ctx: RequestContext, command: commands.DefineQueue, refusal: problems.Problem) -> None:
@@ -379,14 +377,9 @@ def queue_response(
     )
 
 
-def for_version(response: response_schemas.QueueListItem, version: int) -> response_schemas.QueueListItem:
-    """Omit `strict_order` until the upgrade, since older nodes refuse it in a definition."""
-    return response if version >= versions.STRICT_ORDER else replace(response, strict_order=UNSET)
-
-
 def dead_letters_to(view: View, key: str, settings: QueueSettings | None) -> str | UnsetType:
-    """Return the field `dead_letters_to`. It waits for the upgrade, since older nodes refuse it in a definition."""
-    target = view.dead_letters_to(key, settings) if view.version >= versions.IMPLICIT_DEAD_LETTERS else None
+    """Return the field `dead_letters_to`. A stale view may lack the queue, or still replay an old log."""
+    target = view.dead_letters_to(key, settings)
     return UNSET if target is None else identifiers.queue_name(target)
 
 
@@ -414,7 +407,7 @@ def _settings_response(ctx: RequestContext, view: View, skipped: int | UnsetType
     response = queue_response(
         queue, info.settings, info.options, info.partitions, pause=pause, target=target, inherited=inherited
     )
-    return ctx.respond(for_version(replace(response, skipped=skipped), view.version))
+    return ctx.respond(replace(response, skipped=skipped))
 
 
 async def purge(ctx: RequestContext) -> Response:
@@ -459,7 +452,7 @@ async def list_all(ctx: RequestContext) -> Response:
             )
             for info in infos
         ]
-        return [for_version(response, view.version) for response in page], cursor
+        return page, cursor
 
     await requested_view(ctx)
     queues, cursor = await ctx.shared.scanner.page(ctx, limit, cursor, read_page)

@@ -69,8 +69,8 @@ class Site:
 
 
 @pytest.fixture
-def previous_rules(monkeypatch):
-    """Start `site` at the machine version of the previous release."""
+def before_purged_chains(monkeypatch):
+    """Start `site` at the last machine version whose purges send all error callbacks."""
     monkeypatch.setattr("tests.api.archive.conftest.VERSION_MAX", versions.PURGED_CHAINS - 1)
 
 

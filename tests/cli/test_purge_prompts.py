@@ -15,7 +15,7 @@ from raftq.replication.commands import SetVersion, Void
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
 from tests.api.token_helpers import made
-from tests.cli.repairs_helpers import previous_rules, site  # noqa: F401 - fixtures
+from tests.cli.repairs_helpers import before_purged_chains, site  # noqa: F401 - fixtures
 
 VERBS = pytest.mark.parametrize("verb", ["purge", "delete"])
 ORDER = [NextMessage(queue="steps", body="ship"), NextMessage(queue="steps", body="refund", when="failed")]
@@ -65,14 +65,13 @@ async def test_the_prompt_and_the_result_say_that_there_is_no_undo(site, verb):
         assert "callback" not in text
 
 
-@pytest.mark.usefixtures("previous_rules")
-async def test_before_the_upgrade_a_purge_says_that_it_sends_the_callbacks_and_the_undo_skips_their_jobs(site):
+@pytest.mark.usefixtures("before_purged_chains")
+async def test_the_undo_of_a_purge_from_before_the_upgrade_skips_the_jobs_whose_callbacks_were_sent(site):
     await send(site, 2, then=ORDER)
     await send(site, 1)
 
-    for text in await prompt_and_result(site, "purge"):
-        assert "2 error callbacks are sent" in text
-        assert "dropped" not in text
+    await site.client.purge_queue("jobs")
+    site.cluster.expire()
     assert (await site.client.stats("steps"))["ready"] == 2
 
     site.cluster.apply(SetVersion(versions.PURGED_CHAINS))

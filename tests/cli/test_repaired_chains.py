@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from raftq import NewMessage, NextMessage
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
-from tests.cli.repairs_helpers import previous_rules, site  # noqa: F401 - fixtures
+from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
 
 TOOLS = ["undo of a purge", "undo of a deletion", "restore"]
 REFUND = NextMessage(queue="steps", body="refund", when="failed")
@@ -201,23 +201,3 @@ async def test_a_chain_that_has_sent_its_callback_stays_ended_when_its_dead_lett
     await site.repair(tool)
     await redrive(site)
     assert (await finish(site, "orders"), await finish(site, "steps")) == ([1], ["refund"])
-
-
-@pytest.mark.usefixtures("previous_rules")
-@pytest.mark.parametrize("then", [[], [step("ship")]])
-async def test_before_the_upgrade_an_undo_warns_that_dead_letters_return_without_their_next_steps(site, then):
-    await send_dead_letter(site, then)
-    await site.cause_need_for("undo of a purge")
-
-    error = (await site.repair("undo of a purge")).error
-    assert ("Warning: 1 dead letter is back without its next steps" in error) == bool(then)
-    assert (await finish(site, "jobs"), await finish(site, "steps")) == ([1], [])
-
-
-@pytest.mark.usefixtures("previous_rules")
-async def test_before_the_upgrade_a_restore_reports_the_lost_chain_of_a_dead_letter(site):
-    await send_dead_letter(site, [step("ship")])
-    await site.cause_need_for("restore")
-
-    assert (await site.repair("restore", "--json")).json["left_out"]["chain"]["count"] == 1
-    assert (await finish(site, "jobs"), await finish(site, "steps")) == ([1], [])

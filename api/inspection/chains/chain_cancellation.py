@@ -18,10 +18,10 @@ from raftq.api.inspection.chains.steps import Step, Verdict, walk
 from raftq.api.request import moved_jobs
 from raftq.api.request.audit import activity_for_ids
 from raftq.api.request.context import WAITS_LIMIT, RequestContext
-from raftq.api.request.proposals import check_version, propose
+from raftq.api.request.proposals import propose
 from raftq.api.request.reads import bool_parameter, linearizable_view
 from raftq.api.routes.messages import cancellations, job_status
-from raftq.queues import commands, message_format, replies, versions
+from raftq.queues import commands, message_format, replies
 from raftq.queues.records import MessagePosition
 
 #: How often a request walks a chain that keeps advancing, or whose next steps are still being sent.
@@ -48,7 +48,6 @@ async def cancel(ctx: RequestContext) -> Response:
 
 async def _cancel_chain(ctx: RequestContext, first: MessagePosition) -> CancelResponse:
     """Cancel the chain from the step with this id on. Raises Problem, with 404 if a step is unknown."""
-    check_version(ctx, versions.CANCELLED_CHAINS, "Cancellations of chains")
     #: The first position of each step that this request has cancelled -> whether the step was leased.
     cancelled: dict[MessagePosition, bool] = {}
 

@@ -1162,8 +1162,8 @@ class Cluster(Model, kw_only=True):
     ready: bool = True
     #: By how much the nodes' clocks are ahead of cluster time, after they jumped by more than a week. Normally 0.
     clock_jump_seconds: float = 0.0
-    #: The version of the rules that the cluster's queues follow. None from a node of 0.16.0.
-    machine_version: int | None = None
+    #: The version of the rules that the cluster's queues follow.
+    machine_version: int = 0
     #: Ids of the members that hold back a newer machine version, because they are not upgraded or have not connected.
     upgrade_waits_for: list[str] = []
 

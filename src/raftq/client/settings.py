@@ -147,8 +147,7 @@ class QueueState(TypedDict):
     max_leased: int | None
     max_leased_per_group: int | None
     fair: bool
-    #: Missing until all nodes run raftq 0.17.0.
-    strict_order: NotRequired[bool]
+    strict_order: bool
     result_seconds: float | None
     rate_limit: int | None
     group_rate_limit: int | None

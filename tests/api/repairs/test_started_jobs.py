@@ -8,7 +8,7 @@ from raftq import Refused
 from raftq.queues import message_format
 from raftq.requests import STARTED_ONCE
 from tests.cli.queue_copy_helpers import as_command_of_0_10
-from tests.cli.repairs_helpers import TOOLS, previous_rules, site  # noqa: F401 - fixtures
+from tests.cli.repairs_helpers import TOOLS, site  # noqa: F401 - a fixture
 
 COPY = {"body": 1, "has_started": True}
 
@@ -59,9 +59,3 @@ async def test_only_a_repair_can_copy_a_started_job(site):
     await site.client.define_queue("jobs", {})
     with pytest.raises(Refused, match="it needs repair"):
         await site.client.enqueue_copies("jobs", [COPY])
-
-
-async def test_a_cluster_that_would_start_the_copy_refuses_it(previous_rules, site):
-    await site.client.define_queue("jobs", {})
-    with pytest.raises(Refused, match="on every node"):
-        await site.client.enqueue_copies("jobs", [COPY], source="jobs", repair="restore")

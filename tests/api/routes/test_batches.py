@@ -3,7 +3,6 @@ from typing import Any
 
 import pytest
 
-from raftq.queues import versions
 from raftq.replication.replica import DiskReserve
 from tests.api.conftest import Client, Serve
 from tests.api.routes.helpers import BATCH, JOBS, work
@@ -253,14 +252,10 @@ async def test_a_batch_that_keeps_no_results_does_not_need_them(client: Client) 
     assert [(one["batch"], one.get("needs_result")) for one in leased] == [("import", None), ("import", True)]
 
 
-@pytest.mark.parametrize(
-    "is_said",
-    [True, pytest.param(False, marks=pytest.mark.machine_version(versions.PASSED_PART_RESULTS - 1))],
-)
-async def test_a_lease_says_which_parts_pass_their_result_to_a_next_step(client: Client, is_said: bool) -> None:
+async def test_a_lease_says_which_parts_pass_their_result_to_a_next_step(client: Client) -> None:
     await create(client)
     steps = [{"body": 1}, {"takes_result": True}, {"takes_result": True, "when": "failed"}]
     options = [{}, *({"then": [{"queue": "next", **step}]} for step in steps), {}]
     await client("POST", f"{JOBS}/messages", {"messages": [{"body": 1, "batch": "import", **one} for one in options]})
     leased = (await client("POST", f"{JOBS}/lease", {"max": 10})).json["messages"]
-    assert [one.get("has_next_steps", False) for one in leased] == [False, False, is_said, False, False]
+    assert [one.get("has_next_steps", False) for one in leased] == [False, False, True, False, False]

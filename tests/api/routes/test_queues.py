@@ -4,7 +4,6 @@ from typing import Any
 import pytest
 from yarl import URL
 
-from raftq.queues import versions
 from tests.api.conftest import Client
 from tests.support.waiting import until
 
@@ -69,13 +68,6 @@ async def test_dead_letters_to_names_the_queue_of_all_partitions_and_cannot_be_s
     found = [(await client("GET", f"/v1/queues/{name}")).json for name in ("jobs", "jobs.1")]
     found += (await client("GET", "/v1/queues")).json["queues"]
     assert {(queue["dead_letter_queue"], queue["dead_letters_to"]) for queue in found} == {(None, "jobs.dead")}
-
-
-@pytest.mark.machine_version(versions.IMPLICIT_DEAD_LETTERS - 1)
-@pytest.mark.parametrize("dead", [None, "dead"])
-async def test_dead_letters_to_is_absent_while_older_nodes_would_refuse_it(client: Client, dead: str | None) -> None:
-    assert "dead_letters_to" not in (await client("PUT", "/v1/queues/jobs", {"dead_letter_queue": dead})).json
-    assert "dead_letters_to" not in (await client("GET", "/v1/queues/jobs")).json
 
 
 async def test_a_request_without_a_body_changes_no_settings(client: Client) -> None:

@@ -4,7 +4,6 @@ from typing import Any
 
 import pytest
 
-from raftq.queues import versions
 from tests.api.conftest import Client
 from tests.api.token_helpers import bearer
 
@@ -49,15 +48,6 @@ async def test_only_a_resume_with_skip_failed_lets_the_group_continue(client: Cl
     await client("POST", f"{QUEUE}/resume", SKIP)
     assert [message["body"] for message in await lease(client)] == [1]
     assert (await client("GET", "/v1/activity")).json["actions"][0]["changes"] == SKIP
-
-
-@pytest.mark.machine_version(versions.STRICT_ORDER - 1)
-async def test_during_an_upgrade_the_setting_is_hidden_and_refused_but_a_skip_works(client: Client) -> None:
-    defined = await client("PUT", QUEUE, {"max_leased_per_group": 1})
-    listed = (await client("GET", "/v1/queues")).json["queues"]
-    assert not any("strict_order" in state for state in [defined.json, (await client("GET", QUEUE)).json, *listed])
-    assert (await client("PATCH", QUEUE, {"strict_order": True})).status == 409
-    assert (await client("POST", f"{QUEUE}/resume", SKIP)).status == 200
 
 
 @pytest.mark.parametrize(

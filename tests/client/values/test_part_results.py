@@ -5,7 +5,6 @@ import pydantic
 import pytest
 
 from raftq import Client, Rejected, Worker
-from raftq.queues import versions
 from raftq.testing import Recorder
 from raftq.worker.arguments.kind_routing import UnknownKind
 from tests.worker.memory_worker import drain, with_memory_node
@@ -68,18 +67,6 @@ async def test_only_the_part_whose_next_step_would_lose_a_value_is_refused(clien
 async def test_guard_the_next_step_of_a_part_gets_an_intact_result(client):
     worker = Worker(client)
     give, take, received = steps(worker, Order())
-    async with client.batch("all") as batch:
-        await give.using(batch=batch, then=take.with_result()).aenqueue(0)
-    await drain(worker)
-
-    assert received == [Order()]
-
-
-@pytest.mark.parametrize("version", [versions.PASSED_PART_RESULTS - 1])
-@with_memory_node
-async def test_an_older_cluster_does_not_tell_of_the_next_step_so_the_result_is_stored(client, version):
-    worker = Worker(client)
-    give, take, received = steps(worker, Order(cents=5))
     async with client.batch("all") as batch:
         await give.using(batch=batch, then=take.with_result()).aenqueue(0)
     await drain(worker)

@@ -90,8 +90,7 @@ def cluster(context: click.Context) -> None:
                 echo(_describe_standby(node))
             if node.handshake_failure is not None:
                 echo(f"the handshake with {node.id} fails: {node.handshake_failure}")
-        if state.machine_version is not None:
-            echo(_describe_machine_version(state))
+        echo(_describe_machine_version(state))
         for item in state.recoveries:
             echo(
                 f"recovered from {item.old_cluster_id} on {item.node} at {format_utc(item.at_ms)}, with all changes "

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -82,15 +81,8 @@ async def _workflow_sentences(client: AsyncClient, path: str) -> list[str]:
     request = ApiRequest("GET", f"{path}/purge", idempotent=True, wait_seconds=_COUNT_SECONDS)
     try:
         preview = await client._exchange(request, _Preview)
-    except Refused as error:
-        if error.status != HTTPStatus.METHOD_NOT_ALLOWED:
-            return ["The error callbacks and the parts of batches could not be counted."]
-        return [
-            (
-                "Any error callbacks are sent, because a node is older than 0.17.0. "
-                "An undo skips their jobs, and the parts of batches."
-            )
-        ]
+    except Refused:
+        return ["The error callbacks and the parts of batches could not be counted."]
     return list(_describe(preview))
 
 

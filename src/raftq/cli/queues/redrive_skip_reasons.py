@@ -61,7 +61,7 @@ async def _count_reasons(client: AsyncClient, queue: str, redrive: Redrive, coun
     """
     cursor = None
     exists = dict[str, bool]()
-    is_strict = (await client.queue_settings(queue)).get("strict_order")
+    is_strict = (await client.queue_settings(queue))["strict_order"]
     is_complete = True
     for _ in range(_PAGES_MAX):
         page = await client.peek(queue, limit=_PAGE_MESSAGES, cursor=cursor, filter=redrive.filter)

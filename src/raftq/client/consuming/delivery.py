@@ -363,7 +363,7 @@ lease_of: Callable[[Delivery], Lease] = attrgetter("_lease")
 
 
 def passes_result(delivery: Delivery) -> bool:
-    """Return whether a next step gets the job's result. An older cluster does not say so for a part of a batch."""
+    """Return whether a next step gets the job's result."""
     return delivery.needs_result and (delivery.batch is None or lease_of(delivery).has_next_steps)
 
 

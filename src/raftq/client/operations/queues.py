@@ -23,7 +23,7 @@ _log = Log("raftq.client")
 class QueueDetails(QueueState):
     """A queue as a node describes it."""
 
-    #: The queue that gets rejected messages. Missing until all nodes run 0.17.0.
+    #: The queue that gets rejected messages. A node may omit it while it stops or catches up.
     dead_letters_to: NotRequired[str]
     #: The retention that an implicit `QUEUE.dead` has from `QUEUE`.
     inherited_retention_seconds: NotRequired[float]
@@ -32,7 +32,7 @@ class QueueDetails(QueueState):
 
 
 def dead_letters_to(details: Mapping[str, Any]) -> str | None:
-    """Return the queue that keeps a rejected message, or None if the cluster would discard the message."""
+    """Return the queue that keeps a rejected message, or None if the details name none."""
     return details.get("dead_letter_queue") or details.get("dead_letters_to")
 
 

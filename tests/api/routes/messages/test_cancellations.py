@@ -142,7 +142,6 @@ async def test_steps_that_are_still_being_sent_are_not_reported_as_finished(clie
 async def test_a_step_from_before_the_upgrade_may_be_a_callback_and_is_not_cancelled(client):
     first = await start(client, step("unlock", when="always"))
     await finish_one(client)
-    assert (await cancel(client, first)).json["reason"] == "version"
 
     client.node.replica.apply(SetVersion(versions.CANCELLED_CHAINS))
     reply = await cancel(client, first)
