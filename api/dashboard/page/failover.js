@@ -4,8 +4,8 @@ import { h } from "./dom.js";
 import { namespace, token } from "./http.js";
 
 /** Open the dashboard of another node. The token is sent in a POST body, because browsers keep URLs in their history. */
-const open = (url, supportsHandover, fragment) => {
-  if (!token() || !supportsHandover) return location.replace(`${url}/${fragment}`);
+const open = (url, fragment) => {
+  if (!token()) return location.replace(`${url}/${fragment}`);
   const form = h("form", { method: "post", action: `${url}/dashboard/arrival${fragment}`, hidden: true }, h("input", { name: "token", value: token() }));
   document.body.append(form);
   form.submit();
@@ -14,7 +14,6 @@ const open = (url, supportsHandover, fragment) => {
 
 /** Navigate to the first other node that responds. The argument is the live state, with the last known nodes. */
 export const failOver = async ({ nodes, node: currentNode }) => {
-  const version = nodes.find((node) => node.id === currentNode)?.version;
   for (const node of nodes) {
     const url = node.api_url?.split(",")[0];
     if (!url || node.id === currentNode || url === location.origin) continue;
@@ -24,7 +23,6 @@ export const failOver = async ({ nodes, node: currentNode }) => {
       continue;
     }
     const handover = new URLSearchParams({ from: currentNode, namespace: namespace() });
-    // During an upgrade, a node of another version may lack the handover route. The user then signs in again.
-    return open(url, node.version === version, `#${location.hash.slice(1).split("~")[0] || "/"}~${handover}`);
+    return open(url, `#${location.hash.slice(1).split("~")[0] || "/"}~${handover}`);
   }
 };
