@@ -6,6 +6,7 @@
 import importlib
 import inspect
 from collections.abc import Iterator
+from enum import Enum
 from typing import Any
 
 import click
@@ -38,7 +39,8 @@ def names() -> Iterator[str]:
 
 
 def _parameters(name: str, called: Any) -> Iterator[str]:
-    if not callable(called) or (inspect.isclass(called) and issubclass(called, BaseException)):
+    # The signature of an enum is the standard library's, and differs between versions of Python.
+    if not callable(called) or (inspect.isclass(called) and issubclass(called, BaseException | Enum)):
         return
     try:
         parameters = inspect.signature(called).parameters.values()
