@@ -7,7 +7,6 @@ outside of any event loop, whether or not the test is async.
 
 import asyncio
 import math
-import os
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager
@@ -49,7 +48,7 @@ from raftq.worker.jobs.handler import Handler
 from raftq.worker.jobs.settler import failure_would_end
 from raftq.worker.lifespan import LifespanRunner
 from raftq.worker.threads import django_connections
-from raftq.worker.threads.forks import call_and_end_forks
+from raftq.worker.threads.forks import await_and_end_forks, call_and_end_forks
 from raftq.worker.threads.thread_pool import Outcome, check_result, has_type, own_error
 from raftq.worker.worker import Worker
 
@@ -508,7 +507,7 @@ class SimulatedWorker:
         async def call_async() -> Any:
             async with self._worker._client.opened():
                 with _worker_context(context):
-                    return write(await function())
+                    return write(await await_and_end_forks(function()))
 
         async def in_a_task() -> Outcome:
             return await asyncio.create_task(_outcome(call_async()))
@@ -603,14 +602,11 @@ def _worker_context(context: AbstractContextManager[None]) -> Iterator[None]:
 
 
 async def _outcome(work: Awaitable[Any]) -> Outcome:
-    pid = os.getpid()
     try:
-        result = await work
+        result = await await_and_end_forks(work)
         while has_type(result, Awaitable):
-            result = await result
+            result = await await_and_end_forks(result)
     except (Exception, SystemExit) as error:
-        if os.getpid() != pid:  # a process that the handler has forked must not run the other jobs
-            raise
         return Outcome(error=own_error(error))
     return Outcome(result)
 

@@ -13,16 +13,16 @@ from tests.worker.processes.pool_helpers import reasons
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")]
 
 
-@pytest.mark.parametrize("process", [True, False])
+@pytest.mark.parametrize(("keyword", "process"), [("def", True), ("def", False), ("async def", False)])
 async def test_a_forked_process_exits_when_it_leaves_the_handler(
-    client: AsyncClient, node: Node, tmp_path: Path, process: bool
+    client: AsyncClient, node: Node, tmp_path: Path, keyword: str, process: bool
 ) -> None:
     program = f"""
 import os, sys
 from raftq import Rejected
 
 @worker.handler("forks", process={process}, retries=0, dead_letter_queue="dead")
-def forks(code: int | str | None) -> None:
+{keyword} forks(code: int | str | None) -> None:
     if child := os.fork():
         raise Rejected(str(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])))
     signal.alarm(30)  # ends the child if it hangs

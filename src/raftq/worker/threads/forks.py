@@ -2,13 +2,14 @@
 
 Otherwise the fork would continue in the worker's code, even after `sys.exit()`. A copy of a handler thread would wait
 for jobs forever. A copy of a handler process would send its own outcome through the shared pipe, so that later jobs
-would get the outcomes of other jobs.
+would get the outcomes of other jobs. A copy of an event loop shares its selector with the original, which would no
+longer wake up after the copy has closed.
 """
 
 import os
 import threading
 import traceback
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, NoReturn
 
@@ -30,14 +31,28 @@ if hasattr(os, "register_at_fork"):  # missing on Windows, which has no fork
 
 def call_and_end_forks(call: Callable[[], Any]) -> Any:
     """Make the call. Return or raise only in the process that made it."""
-    depth = _depth
+    depth_before = _depth
     try:
         value = call()
     except BaseException as error:
-        if depth != _depth:
+        if _depth != depth_before:
             _exit(error)
         raise
-    if depth != _depth:
+    if _depth != depth_before:
+        _exit(SystemExit())
+    return value
+
+
+async def await_and_end_forks(work: Awaitable[Any]) -> Any:
+    """Like `call_and_end_forks`, for a coroutine."""
+    depth_before = _depth
+    try:
+        value = await work
+    except BaseException as error:
+        if _depth != depth_before:
+            _exit(error)
+        raise
+    if _depth != depth_before:
         _exit(SystemExit())
     return value
 

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from raftq.client.log import Log
 from raftq.worker.threads import django_connections
 from raftq.worker.threads.executor_threads import Leftovers, running_calls
-from raftq.worker.threads.forks import call_and_end_forks
+from raftq.worker.threads.forks import await_and_end_forks, call_and_end_forks
 
 if TYPE_CHECKING:
     from raftq.worker.threads.call_queue import CallQueue
@@ -116,14 +116,14 @@ class ThreadPool:
         """
         try:
             if inspect.iscoroutinefunction(function) if is_async is None else is_async:
-                result = await function(*args)
+                result = await await_and_end_forks(function(*args))
             else:
                 call = partial(copy_context().run, scope, partial(function, *args))
                 result, error = await (thread or self).run(call)
                 if error is not None:
                     raise error
             while result is not None and (has_type(result, Awaitable, Future) or _is_old_coroutine(result)):
-                result = await (asyncio.wrap_future(result) if has_type(result, Future) else result)
+                result = await await_and_end_forks(asyncio.wrap_future(result) if has_type(result, Future) else result)
         except asyncio.CancelledError:
             self.leftovers.on_cancellation()
             raise
