@@ -5,6 +5,7 @@ Error messages name the faulty line and say how to fix it.
 
 import difflib
 import re
+import sys
 import tomllib
 from collections.abc import Collection, Mapping
 from pathlib import Path
@@ -128,8 +129,9 @@ def _syntax_hint(line: str, message: str) -> str | None:
     if re.match(r"[\w-]+:(\s|$)", line):
         return "write key = value, since the file is TOML and not YAML"
     name, _, value = (part.strip() for part in re.sub(r'\s+#[^"]*$', "", line).partition("="))
-    if value.startswith("{") and value.count("{") > value.count("}"):
-        return "a table in braces must end on the same line. Give a long table a [header] of its own"
+    is_toml_1_0 = sys.version_info < (3, 15)
+    if is_toml_1_0 and value.startswith("{") and value.count("{") > value.count("}"):
+        return "on Python 3.14, a table in braces must end on the same line. Give a long table a [header] of its own"
     if not value or value.startswith(("{", "[", '"', "'")):
         return None
     if value.lower() in ("true", "false"):

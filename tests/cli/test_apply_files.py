@@ -100,7 +100,6 @@ def test_an_error_names_the_file_the_line_and_the_cause(tmp_path: Path, text: st
         (b"max_bytes = 16MiB # per queue", 'as max_bytes = "16MiB"'),
         (b"fair = True", "use lower case, as fair = true"),
         (b"rate_limit = null", "TOML has no null"),
-        (b"message = { body = 1,\n", "must end on the same line"),
         (b"message = { body = daily }", "Invalid value (at line 1, column 20)"),
         (b"name: shop", "not YAML"),
         (b"<<<<<<< HEAD", "resolve the merge conflict"),
@@ -112,6 +111,12 @@ def test_a_file_that_cannot_be_used_is_refused(tmp_path: Path, content: bytes, c
     with pytest.raises(Fatal, match=r"0\.toml") as raised:
         read(tmp_path, content)
     assert cause in str(raised.value)
+
+
+def test_the_error_for_a_table_in_braces_over_several_lines_is_true_for_this_python(tmp_path: Path) -> None:
+    with pytest.raises(Fatal, match="line 3") as raised:
+        read(tmp_path, b'name = "a"\n[schedules.report]\nmessage = { body = daily,\n  priority = 1 }')
+    assert ("must end on the same line" in str(raised.value)) == (sys.version_info < (3, 15))
 
 
 def test_later_files_override_single_settings(tmp_path: Path) -> None:
