@@ -289,6 +289,9 @@ async def test_the_codec_and_the_namespace_are_those_of_the_worker(raftq: Raftq,
     ]
 
 
+type Untyped = dict[str, Any]
+
+
 async def test_groups_bulk_handlers_and_untyped_handlers(raftq: Raftq, client: AsyncClient, release: Any) -> None:
     for group, body in {"a": NEW, "b": {"cents": 1}, "c": "for another program"}.items():
         await enqueue(client, "mails", body, group=group)
@@ -298,7 +301,7 @@ async def test_groups_bulk_handlers_and_untyped_handlers(raftq: Raftq, client: A
         await enqueue(client, queue, OLD, NEW | {"cc": "bob"})
     handle(release.worker, "any", Any)
     handle(release.worker, "dict", dict[str, Any])
-    handle(release.worker, "optional", dict[str, Any] | None)
+    handle(release.worker, "optional", Untyped | None)
     await enqueue(client, "list", [OLD])
     handle(release.worker, "list", list[dict[str, Any]])
     handle(release.worker, "delivery", Delivery)

@@ -28,7 +28,7 @@ UNSUPPORTED = {
         "queue=strict, group=two, option=priority|delay|eta|signal|replace key"
     ],
     "An outbox message with `batch`": [f"{_OUTBOXES}, option=batch part"],
-    "A Django task with arguments that are not JSON": [f"{_TASKS}, body=dataclass|untyped|pydantic|bytes"],
+    "A Django task with arguments that are not JSON": [f"{_TASKS}, body=dataclass|untyped|pydantic|alias|bytes"],
 }
 
 #: No program can contain these, because the interface of one row has no way to state the other.
@@ -111,7 +111,7 @@ INEXPRESSIBLE = [
     # Celery has a priority and a delay, and its own worker, which can only ack, requeue or reject a task.
     "send=Celery task, option=attributes|expiry|dedup id|unique job|replace key|follow-up|error callback",
     "send=Celery task, option=batch part|JSON text",
-    "send=Celery task, body=pydantic",
+    "send=Celery task, body=pydantic|alias",
     "send=Celery task, access=sender elsewhere",
     "send=Celery task, failure=pause|pause of a group|release with a reason",
     "send=Celery task, meanwhile=check",

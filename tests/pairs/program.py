@@ -14,7 +14,7 @@ from datetime import date, datetime
 from decimal import Decimal
 from functools import cache
 from pathlib import Path
-from typing import Any, NamedTuple, TypedDict
+from typing import Annotated, Any, NamedTuple, TypedDict
 
 from raftq import (
     AsyncClient,
@@ -71,6 +71,10 @@ def _payment(number: int, _: int) -> Payment:
 PAYMENT_NOTES = {"raftq-types": {"body": {"price": "decimal", "ids": {"0": "uuid"}, "day": "date"}}}
 
 
+type Pair[T] = tuple[T, T]
+type Prices = Annotated[Pair[Decimal], "net and gross"]
+
+
 @dataclass
 class Visit:
     hour: int
@@ -111,6 +115,7 @@ BODY = {
     "dataclass": Body(lambda: Order, lambda n, _: Order(SECRET, Decimal(f"{n}.10"), uuid.UUID(int=n), PLACED)),
     "untyped": Body(lambda: Payment, _payment),  # see `Program.is_untyped`
     "pydantic": Body(invoice_type, lambda n, _: invoice_type()(Note=SECRET, lines={n: Decimal("0.10")})),
+    "alias": Body(lambda: Prices, lambda n, _: (Decimal(f"{n}.10"), Decimal("0.20"))),
     "bytes": Body(lambda: bytes, lambda n, _: SECRET.encode() + bytes([0, 255, n])),
     "JSON as text": Body(lambda: str, lambda n, _: ["1", "null", '"a"', '{"a": 1}', "[]", "true", "1.0"][n]),
     "empty": Body(lambda: Any, lambda n, _: [0, None, False, "", [], {}, 0.5][n]),

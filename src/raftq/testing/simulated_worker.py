@@ -183,6 +183,7 @@ class SimulatedWorker:
                 self._jobs.unsimulated.refuse(f"a lease of groups from {queue}", "it has no max_leased_per_group")
             retries = queue_setup.most_retries(cast("list[Handler]", handlers))
             for handler in cast("list[Handler]", handlers):
+                handler.resolve()
                 if handler.result_seconds is not None:
                     self._jobs.result_queues.add(self._jobs.names.key(self._namespace, queue))
                 if handler.work.timeout_seconds:

@@ -37,7 +37,8 @@ from raftq.client.validation import (
 from raftq.common.url_secrets import printable_urls
 from raftq.requests import DedupUntil
 from raftq.worker import metrics
-from raftq.worker.arguments.parameters import BULK_MARK, signature_of
+from raftq.worker.arguments.annotations import signature_of
+from raftq.worker.arguments.parameters import BULK_MARK
 from raftq.worker.declaring.bindings import Limits, QueueBinding, add_handler, refuse_mixing
 from raftq.worker.enqueuing import django_outbox
 from raftq.worker.enqueuing.await_guard import calling_frame
@@ -475,16 +476,14 @@ class Worker:
             names = sys._getframe(1).f_locals
             handler = create_handler(function, options, names)
             binding = self._add_handler(name, handler)
-            read = None if options.result_seconds is None else handler.result_converter(names)
+            read = None if options.result_seconds is None else handler.result_reader(names)
             sent = lambda: handler.kind if handler.has_own_kind or len(binding.handlers) > 1 else None  # noqa: E731
             middlewares = () if handler.takes_lists else self._middlewares
 
             decorated = accepting_attributes(function)
             if handler.takes_lists:
                 setattr(decorated, BULK_MARK, True)
-            self._client.add_methods(
-                decorated, name, read, handler.parameters, middlewares, sent, uses_outbox=uses_outbox
-            )
+            self._client.add_methods(decorated, name, read, handler, middlewares, sent, uses_outbox=uses_outbox)
             self._has_outbox_callers |= uses_outbox
             self._warn_of_atomic_requests()
             return cast("HandlerFunction[P, R]", decorated)
@@ -797,7 +796,10 @@ class Worker:
         handled = dict.fromkeys(binding.queue for binding in self._bindings)
         if unknown := [queue for queue in queues if queue not in handled]:
             raise ValueError(f"no task or handler for {', '.join(unknown)}: the worker serves {', '.join(handled)}")
-        return [binding for binding in self._bindings if not queues or binding.queue in queues]
+        selected = [binding for binding in self._bindings if not queues or binding.queue in queues]
+        for binding in selected:
+            binding.resolve()
+        return selected
 
     @asynccontextmanager
     async def _health(self) -> AsyncIterator[None]:

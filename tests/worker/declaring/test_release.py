@@ -51,6 +51,13 @@ def test_a_new_field_of_an_argument_in_another_module_makes_another_release(rele
     assert release_of("a", {}) != release_of("b", {module: "    note: str = ''\n"})
 
 
+@pytest.mark.parametrize("signature", ["(orders: Orders)", "[T: Orders](orders: T)", "(orders: Orders, x: Undefined)"])
+def test_the_classes_behind_aliases_and_bounds_belong_to_the_release(release_of, monkeypatch, signature):
+    plain = FILES["release_app"].replace("(orders: list[Order])", signature)
+    monkeypatch.setitem(FILES, "release_app", "type Orders = list[Order]\n" + plain)
+    assert release_of("a", {}) != release_of("b", {"release_lines": "    note: str = ''\n"})
+
+
 def test_a_task_may_have_an_annotation_that_only_type_checkers_know():
     worker = Worker()
 

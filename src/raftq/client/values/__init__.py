@@ -4,7 +4,8 @@ A value is written once, when the program hands it over. It is read as its reade
 does not repeat finished work. `columns.py` applies this rule to the rows of SQLModel, and `reused_results.py` to the
 results of a bulk call. A value takes these steps:
 
-1. `value_type.py` holds what its annotation declares, from `type_facts.py` and `records.py`.
+1. `value_type.py` holds what its annotation declares, from `type_facts.py` and `records.py`. `aliases.py` has
+   replaced the aliases, type variables and sentinels in it.
 2. `hand_over.py` writes it with `writing.py` when the program gives it to raftq. Only that copy is sent.
    `numpy_values.py` converts the numbers and arrays of NumPy in a result.
 3. `reading.py` converts the JSON back, as its receiver will.

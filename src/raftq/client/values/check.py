@@ -23,13 +23,14 @@ from raftq.client.values.losses import (
     reset_attrs_field,
 )
 from raftq.client.values.reading import reader
-from raftq.client.values.records import objects_in, records_in
+from raftq.client.values.records import DICTS, objects_in, records_in
 from raftq.client.values.value_type import ValueType, own_type
 from raftq.client.values.writing import to_json, to_plain
 
 #: Who reads a result. A batch reads plain JSON, which is right even if the annotation would read it as another class.
 Receiver = Literal["caller", "next step", "batch"]
 
+_CONTAINERS: tuple[type[Any], ...] = (*DICTS, list, tuple)
 _CURE = (
     "Give similar classes a tag field, such as `kind: Literal[...]`, and let no validator change a value that it has "
     "already converted"
@@ -205,10 +206,10 @@ def _items_of(result: Any) -> Iterator[Any]:
     pending = [result]
     seen = set[int]()
     for value in pending:
-        if isinstance(value, dict | list | tuple):
+        if isinstance(value, _CONTAINERS):
             if id(value) not in seen:  # a list may contain itself
                 seen.add(id(value))
-                pending += value.values() if isinstance(value, dict) else value
+                pending += value.values() if isinstance(value, DICTS) else value
         elif not isinstance(value, str | int | float | bytes | None):
             yield value
 

@@ -20,7 +20,7 @@ from uuid import UUID
 import msgspec
 
 from raftq.client.values.changes import paired_parts
-from raftq.client.values.records import objects_in
+from raftq.client.values.records import DICTS, objects_in
 from raftq.client.values.rows import unloaded_attributes
 from raftq.client.values.type_facts import JSON_TYPES, has_part, union_members
 from raftq.client.values.writing import to_json_value
@@ -119,7 +119,7 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
     if not options:
         if _is_base64_of(declared, sent, received):
             yield _Base64Path(path)
-        if isinstance(sent, dict) and (fields := _fields(received.__class__)):
+        if isinstance(sent, DICTS) and (fields := _fields(received.__class__)):
             for name in [name for name in fields if name in sent and hasattr(received, name)]:
                 after = getattr(received, name)
                 yield from _differences(fields[name], sent[name], after, f"{path}.{name}", in_record=False)
@@ -270,8 +270,8 @@ def _classes(option: Any) -> tuple[type, ...]:
         return int, float
     if not isinstance(kind, type):
         return ()
-    if _is_typed_dict(kind):
-        return (dict,)
+    if kind is dict or _is_typed_dict(kind):
+        return DICTS
     return (kind,)
 
 

@@ -16,6 +16,7 @@ import msgspec
 from raftq.client.integrations import imported
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.values import columns, type_facts
+from raftq.client.values.aliases import is_alias, refers_to_itself
 
 #: Types that a body can have without conversion.
 BODY_TYPES = (dict, list, str, int, float, bool, bytes, type(None))
@@ -32,12 +33,10 @@ def reader(kind: Any) -> Callable[[Any], Any]:
     msgspec converts the types that it supports, unless they contain rules that only pydantic applies. pydantic converts
     the others, if the program has imported it.
     """
-    import msgspec.inspect
-
     if kind is bytes:
         return _bytes
     try:
-        custom = [found for found in _custom_types(msgspec.inspect.type_info(kind), set()) if not _accepts_body(found)]
+        custom = [found for found in _unsupported_types(kind) if not _accepts_body(found)]
         if not custom:
             return _with_pydantic_rules(kind, functools.partial(msgspec.convert, type=kind, str_keys=True))
         name = getattr(custom[0], "__name__", custom[0])
@@ -65,12 +64,10 @@ def reads_results_differently(kind: Any) -> bool:
 
 def reader_with_paths(kind: Any) -> Callable[[Any], Any]:
     """Like `result_reader`, but the type may contain paths even if the program does not use pydantic."""
-    import msgspec.inspect
-
     try:
         return result_reader(kind)
     except TypeError:
-        custom = _custom_types(msgspec.inspect.type_info(kind), set())
+        custom = _unsupported_types(kind)
         if not all(map(is_path_type, custom)):
             raise
     return functools.partial(msgspec.convert, type=kind, str_keys=True, dec_hook=lambda path, text: path(text))
@@ -81,12 +78,10 @@ def task_reader(kind: Any) -> Callable[[Any], Any]:
 
     The caller of a task must convert as its worker does, even if only one of them has imported pydantic.
     """
-    import msgspec.inspect
-
     if type_facts.has_rules(kind):
         return reader(kind)
 
-    for custom in _custom_types(msgspec.inspect.type_info(kind), set()):
+    for custom in _unsupported_types(kind):
         if not (is_path_type(custom) or _replaced_time_class(custom) or _accepts_body(custom)):
             raise TypeError(f"JSON cannot be converted into {getattr(custom, '__name__', custom)}")
     return functools.partial(msgspec.convert, type=kind, str_keys=True, dec_hook=_decode_custom)
@@ -195,6 +190,18 @@ def _bytes(body: Any) -> bytes:
 def _accepts_body(kind: Any) -> bool:
     """Return whether some bodies are instances of this type without conversion, as for `object`."""
     return isinstance(kind, type) and any(issubclass(body, kind) for body in BODY_TYPES)
+
+
+def _unsupported_types(kind: Any) -> Iterator[Any]:
+    """Return the classes within a type that msgspec does not support. Raises TypeError if it refuses the whole type."""
+    import msgspec.inspect
+
+    for part in type_facts.parts(kind):
+        if is_alias(part) and refers_to_itself(part):  # msgspec would overflow the stack, which is slow
+            raise TypeError(f"the type alias {part} refers to itself: use a dataclass that does, or Any")
+        if type_facts.has_extra_items(part):  # msgspec would drop them
+            raise TypeError(f"{part.__name__} has `extra_items`: use a dict, or a field that is a dict")
+    return _custom_types(msgspec.inspect.type_info(kind), set())
 
 
 def _custom_types(info: Any, seen: set[int]) -> Iterator[Any]:

@@ -1,5 +1,6 @@
 """Inspects *records*: instances of dataclasses, NamedTuples, Structs, attrs classes and pydantic models."""
 
+import builtins
 import dataclasses
 import functools
 import inspect
@@ -10,6 +11,9 @@ from operator import is_, methodcaller
 from typing import Any
 
 from raftq.client.values.rows import is_row_class, unloaded_attributes
+
+#: The classes that JSON writes as an object of their items. Python 3.14 has no `frozendict`.
+DICTS: tuple[type[dict[Any, Any]], ...] = (dict, getattr(builtins, "frozendict", dict))
 
 
 def _field_names(kind: type) -> Sequence[str] | None:

@@ -11,10 +11,12 @@ from base64 import b64decode
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from decimal import Decimal
-from types import NoneType, UnionType
+from types import NoneType, UnionType, get_original_bases
 from typing import Any
 
 import msgspec
+
+from raftq.client.values.aliases import is_alias
 
 #: The types that survive JSON unchanged, even without a type annotation.
 JSON_TYPES = (dict[str, Any], list[Any], str, int, float, NoneType)
@@ -78,6 +80,19 @@ def is_open(part: Any) -> bool:
     return has_bare_container or getattr(part, "model_config", {}).get("extra") == "allow"
 
 
+def has_extra_items(part: Any) -> bool:
+    """Return whether a part of a type is a TypedDict that declares or inherits `extra_items`."""
+    if not (isinstance(part, type) and hasattr(part, "__required_keys__")):
+        return False
+
+    extra = getattr(part, "__extra_items__", None)
+    if extra is not None and not repr(extra).endswith("NoExtraItems"):  # of typing, or of typing_extensions
+        return extra not in (typing.Never, typing.NoReturn)
+
+    bases = (typing.get_origin(base) or base for base in get_original_bases(part))
+    return not getattr(part, "__closed__", False) and any(map(has_extra_items, bases))
+
+
 def union_members(declared: Any) -> Iterator[Any]:
     """Yield the members of a union or of a tuple of types, with type aliases and `Annotated` unwrapped.
 
@@ -95,8 +110,8 @@ def union_members(declared: Any) -> Iterator[Any]:
         yield from map(type, typing.get_args(declared))
     elif hasattr(declared, "__supertype__"):  # a NewType
         yield from union_members(declared.__supertype__)
-    elif hasattr(declared, "__value__"):  # an alias made by a `type` statement
-        yield from union_members(declared.__value__)
+    elif is_alias(origin or declared):
+        yield from union_members(_expanded(declared))
     else:
         yield NoneType if declared is None else declared
 
@@ -128,8 +143,13 @@ def validators_of(kind: type) -> list[Any]:
 def tags_of(kind: type) -> dict[str, set[Any]]:
     """Return the values that each `Literal` field of a record allows."""
     annotations = _field_types(kind) | {name: field.annotation for name, field in fields_of(kind).items()}
-    literals = {name: each for name, each in annotations.items() if typing.get_origin(each) is typing.Literal}
-    return {name: set(typing.get_args(literal)) for name, literal in literals.items()}
+    return {name: set(values) for name, each in annotations.items() if (values := literal_values(each))}
+
+
+def literal_values(kind: Any) -> tuple[Any, ...]:
+    """Return the values that a `Literal`, or an alias of one, allows. Other types have none."""
+    literal = _expanded(kind) if is_alias(kind) else kind
+    return typing.get_args(literal) if typing.get_origin(literal) is typing.Literal else ()
 
 
 def decoded(kind: Any, value: Any) -> Any:
@@ -156,8 +176,10 @@ def decoded(kind: Any, value: Any) -> Any:
             with suppress(msgspec.ValidationError):
                 return msgspec.convert(value, Decimal)
         return next((new for member in members if (new := decoded(member, value)) != value), value)
-    elif (aliased := _aliased(origin)) is not None:
-        return decoded(aliased, value)
+    elif is_alias(origin):
+        return decoded(_expanded(kind), value)
+    elif hasattr(kind, "__supertype__"):  # a NewType
+        return decoded(kind.__supertype__, value)
     elif isinstance(origin, type) and isinstance(value, dict | list):
         return _decoded_items(origin, arguments, value)
     return value
@@ -185,6 +207,12 @@ def _substituted(kind: Any, variables: dict[Any, Any]) -> Any:
     if variables and typing.get_origin(kind) is not None and (own := getattr(kind, "__parameters__", ())):
         return kind[tuple(variables.get(variable, variable) for variable in own)]
     return kind
+
+
+def _expanded(alias: Any) -> Any:
+    """Return the type for which an alias stands, with the alias's arguments in the place of its type variables."""
+    origin = typing.get_origin(alias) or alias
+    return _substituted(origin.__value__, dict(zip(origin.__type_params__, typing.get_args(alias), strict=False)))
 
 
 def _aliased(kind: Any) -> Any:

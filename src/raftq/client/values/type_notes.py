@@ -14,7 +14,7 @@ from uuid import UUID
 
 import msgspec
 
-from raftq.client.values.records import field_names, objects_in
+from raftq.client.values.records import DICTS, field_names, objects_in
 from raftq.client.values.time_subclasses import base_class
 from raftq.client.values.value_type import ValueType
 from raftq.client.values.writing import encode_hook
@@ -36,7 +36,7 @@ def note_for(sent: Any, plain: Any) -> Any:
         return next((name for name, kind in _CLASSES.items() if isinstance(sent, kind)), None)
 
     parts: Iterable[tuple[Any, Any, Any]] = ()
-    if isinstance(sent, dict) and isinstance(plain, dict):
+    if isinstance(sent, DICTS) and isinstance(plain, dict):
         parts = zip(plain, sent.values(), plain.values(), strict=False)
     elif isinstance(sent, list | tuple) and isinstance(plain, list) and field_names(type(sent)) is None:
         parts = zip(range(len(plain)), sent, plain, strict=False)

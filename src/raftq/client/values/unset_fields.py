@@ -6,7 +6,9 @@ Otherwise `model_dump(exclude_unset=True)` would turn a partial update into one 
 import functools
 import inspect
 from collections.abc import Mapping
-from typing import Any, Literal, get_origin
+from typing import Any, get_origin
+
+from raftq.client.values.type_facts import literal_values
 
 _CONTAINERS = (dict, list, tuple)
 
@@ -54,7 +56,7 @@ def _facts_of(kind: type) -> tuple[bool, dict[str, Any], dict[str, str]]:
 
 def _is_restored(value: Any, plain: Any, field: Any) -> bool:
     """A tag chooses the member of a union, and a factory such as `date.today` would give the worker another value."""
-    if get_origin(field.annotation) is Literal and len(field.annotation.__args__) == 1:
+    if len(literal_values(field.annotation)) == 1:
         return False
     if value is None and field.default is None and plain is None:
         return True

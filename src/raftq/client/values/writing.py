@@ -16,6 +16,7 @@ import msgspec
 from raftq.client.errors import one_line
 from raftq.client.log import Log
 from raftq.client.values import columns, one_time_values, rows
+from raftq.client.values.aliases import is_sentinel
 from raftq.client.values.guards import advice
 from raftq.requests import CODEC_MARK
 
@@ -224,6 +225,8 @@ def _encode_other(value: Any) -> Any:
 
         if time_subclasses.base_class(type(value)) is not None:
             raise
+        if is_sentinel(value):
+            raise TypeError(f"JSON has no sentinel such as {value!r}: use None or an enum instead") from None
         raise TypeError(f"JSON has no {type(value).__name__}: pass an id, a list or a dataclass instead") from None
 
 

@@ -10,7 +10,7 @@ import typing
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import PurePath
-from types import UnionType
+from types import NoneType
 from typing import Any
 
 import msgspec
@@ -25,7 +25,7 @@ from raftq.client.values.reading import BODY_TYPES, reader_with_paths
 from raftq.client.values.type_facts import union_members
 from raftq.client.values.writing import DumpingOnce, encode_hook, to_json
 from raftq.requests import PROGRESS_BYTES_MAX
-from raftq.worker.arguments.parameters import resolve_annotation, signature_of
+from raftq.worker.arguments.annotations import return_type
 
 _TYPE_KEY = "raftq_type"
 _LIMIT_TEXT = limit_text(PROGRESS_BYTES_MAX)
@@ -157,28 +157,12 @@ def _return_type(function: Callable[..., Any]) -> Any:
     if inspect.isclass(function):
         return function
     try:
-        annotation = signature_of(function).return_annotation
+        kind = return_type(function, {})
     except ValueError:  # a built-in function without a signature
         return Any
-    if annotation in (inspect.Signature.empty, Any, None, "None"):
+    if kind is NoneType:
         return Any
-    parameter = inspect.Parameter("result", inspect.Parameter.POSITIONAL_ONLY, annotation=annotation)
-    kind = resolve_annotation(function, parameter, {})
     origin = typing.get_origin(kind) or kind
     if isinstance(origin, type) and issubclass(origin, Awaitable) and not inspect.iscoroutinefunction(function):
         kind = (Any, *typing.get_args(kind))[-1]
-    owner = getattr(function, "__self__", None)
-    if owner is None:
-        return kind
-    return _with_self(kind, owner if inspect.isclass(owner) else type(owner))
-
-
-def _with_self(kind: Any, owner: type) -> Any:
-    """Replace `Self` in a method's annotation by the class on which the method is called."""
-    if kind is typing.Self:
-        return owner
-    arguments = typing.get_args(kind)
-    if (replaced := tuple(_with_self(argument, owner) for argument in arguments)) == arguments:
-        return kind
-    origin: Any = typing.Union if isinstance(kind, UnionType) else typing.get_origin(kind)
-    return origin[replaced]
+    return kind

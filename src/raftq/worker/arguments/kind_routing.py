@@ -8,7 +8,6 @@ without a handler for a marked kind is probably older than the producer, and lea
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from types import UnionType
 from typing import Annotated, Any, Protocol, Union, get_args, get_origin
 
 import msgspec
@@ -30,14 +29,19 @@ class UnknownKind(Rejected):
 class KindHandler(Protocol):
     #: True for a task. A queue has either tasks or other handlers.
     is_task: bool
-    #: The value of the message attribute `kind` that routes messages to this handler. None: the handler has no such
-    #: value, and must be the only handler of its queue.
-    kind: str | None
     #: True if the program set `kind` explicitly. Otherwise `kind` is the name of the body's type, and matters only if
     #: the queue has other handlers.
     has_own_kind: bool
-    #: If the handler's body type is a union, the names of its classes, each of which is a valid `kind` attribute.
-    member_kinds: frozenset[str]
+
+    @property
+    def kind(self) -> str | None:
+        """The value of the message attribute `kind` that routes messages to this handler. None: the handler has no such
+        value, and must be the only handler of its queue.
+        """
+
+    @property
+    def member_kinds(self) -> frozenset[str]:
+        """If the handler's body type is a union, the names of its classes, each of which is a valid `kind`."""
 
     @property
     def takes_body(self) -> bool:
@@ -52,19 +56,30 @@ class HandlerList[H: KindHandler](list[H]):
     def __init__(self, handlers: Iterable[H]) -> None:
         super().__init__()
         self._by_kind: dict[Attribute | None, list[H]] = {}
+        #: The handlers that `_by_kind` lacks so far. Reading a kind may run a lazy import.
+        self._unindexed: list[H] = []
         for handler in handlers:
             self.add(handler)
 
     def add(self, handler: H) -> None:
         self.append(handler)
-        self._by_kind.setdefault(handler.kind, []).append(handler)
+        self._unindexed.append(handler)
 
     def discard(self, handler: H) -> None:
         self.remove(handler)
-        self._by_kind[handler.kind].remove(handler)
+        (self._unindexed if handler in self._unindexed else self._by_kind[handler.kind]).remove(handler)
 
     def of_kind(self, kind: Attribute | None) -> Sequence[H]:
+        if self._unindexed:
+            self._index()
         return self._by_kind.get(kind, ())
+
+    def _index(self) -> None:
+        """Two threads may do this at once, as under a `Recorder`, so no step adds a handler twice."""
+        for handler in self._unindexed:
+            others = [other for other in self._by_kind.get(handler.kind, ()) if other is not handler]
+            self._by_kind[handler.kind] = [*others, handler]
+        self._unindexed = []
 
 
 def kind_of(body: Any) -> str | None:
@@ -80,10 +95,15 @@ def member_kinds(body: Any) -> frozenset[str]:
     """
     origin = get_origin(body)
     members = get_args(body)
-    if origin not in (Union, UnionType, Annotated):
+    if origin not in (Union, Annotated):
         return frozenset()
     members = members[:1] if origin is Annotated else members
     return frozenset(filter(None, map(kind_of, members))).union(*map(member_kinds, members))
+
+
+def class_names(body: Any) -> frozenset[str]:
+    """Return the `kind` attributes that name this body type, or one of its members."""
+    return member_kinds(body).union(filter(None, [kind_of(body)]))
 
 
 def select_handler[H: KindHandler](queue: str, handlers: HandlerList[H], delivery: Delivery) -> H:

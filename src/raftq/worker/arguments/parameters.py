@@ -8,7 +8,6 @@ import functools
 import inspect
 import re
 import typing
-from annotationlib import Format
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
@@ -22,11 +21,10 @@ from raftq.client.log import Log
 from raftq.client.sync import SyncDelivery
 from raftq.client.values.writing import encode_hook, to_plain
 from raftq.requests import INVALID_BODY
+from raftq.worker.arguments.annotations import resolve_annotation, return_type, signature_of
 from raftq.worker.delivery import HandlerDelivery, Rejected
 from raftq.worker.threads.thread_pool import name_of
 
-#: raftq's types that annotations may use even if the program imports them only under `if TYPE_CHECKING`.
-RAFTQ_TYPES = {"Delivery": Delivery, "SyncDelivery": SyncDelivery}
 #: Attribute that says that the body is the result of the preceding job (`with_result()`), for a handler that takes
 #: bytes or rows. Only with this attribute is a text decoded as base64, and a missing column left unloaded.
 RESULT_MARK = "raftq_body_is_result"
@@ -100,12 +98,9 @@ def result_converter(function: Callable[..., Any], names: Mapping[str, Any]) -> 
     """
     from raftq.client.values.reading import result_reader
 
-    kind = signature_of(function).return_annotation
-    if kind in (inspect.Signature.empty, Any, None, "None"):
-        return lambda value: value
-    parameter = inspect.Parameter("result", inspect.Parameter.POSITIONAL_ONLY, annotation=kind)
     try:
-        return result_reader(resolve_annotation(function, parameter, dict(names)))
+        kind = return_type(function, names)
+        return (lambda value: value) if kind in (Any, NoneType) else result_reader(kind)
     except TypeError as error:
         raise TypeError(f"the result of {name_of(function)} cannot be kept: {error}") from error
 
@@ -141,11 +136,6 @@ def _refuse_method_without_object(function: Callable[..., Any]) -> None:
             f"{name} is a method, and nothing fills its `self`: remove the decorator, create the object, and write "
             f'worker.handler("queue")(the_object.{name})'
         )
-
-
-def signature_of(function: Callable[..., Any]) -> inspect.Signature:
-    """Return the function's signature, even if its annotations use names that are not imported."""
-    return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
 def _varargs_getter(function: Callable[..., Any]) -> ArgumentGetter:
@@ -205,7 +195,7 @@ def _classify_annotated(
 
     Raises TypeError if the type fits neither role.
     """
-    kind = resolve_annotation(function, parameter, dict(names))
+    kind = resolve_annotation(function, parameter, names)
     offered = {kind, *typing.get_args(kind)}
     if SyncDelivery in offered:
         if inspect.iscoroutinefunction(function):
@@ -226,39 +216,6 @@ def _constraints(default: Any) -> list[Any]:
 
 def _delivery(delivery: HandlerDelivery) -> Delivery:
     return delivery
-
-
-def resolve_annotation(function: Callable[..., Any], parameter: inspect.Parameter, names: dict[str, Any]) -> Any:
-    """Evaluate the parameter's annotation, which may be a string, and return the type."""
-
-    def bare() -> None: ...
-
-    bare.__annotations__ = {"parameter": parameter.annotation}
-    known = {**globals_of(function), **names}
-    try:
-        return typing.get_type_hints(bare, known, include_extras=True)["parameter"]
-    except NameError as error:
-        if error.name in RAFTQ_TYPES and error.name not in names:
-            return resolve_annotation(function, parameter, {**names, error.name: RAFTQ_TYPES[error.name]})
-        raise TypeError(
-            f"{name_of(function)}: {parameter.name!r} is annotated with {parameter.annotation}, but {error.name} is "
-            "not defined at run time: import it outside of `if TYPE_CHECKING:`"
-        ) from None
-
-
-def globals_of(function: Callable[..., Any]) -> dict[str, Any]:
-    return getattr(_innermost(function), "__globals__", {})
-
-
-def _innermost(function: Callable[..., Any]) -> Any:
-    """Unwrap partials and decorators, and return the original function.
-
-    Its annotations refer to the globals of its own module.
-    """
-    while isinstance(function, functools.partial):
-        function = function.func
-    function = inspect.unwrap(function)
-    return function if hasattr(function, "__globals__") else type(function).__call__
 
 
 class BodyConverter:

@@ -7,7 +7,7 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, NamedTuple
 
 from raftq.client.consuming.current_delivery import bulk_call
@@ -18,6 +18,7 @@ from raftq.client.errors import LeaseLost
 from raftq.client.validation import check_count, check_seconds
 from raftq.client.values.writing import Dumps
 from raftq.worker.arguments import wait_for_warnings
+from raftq.worker.arguments.kind_routing import class_names
 from raftq.worker.bulk.call import BulkCall, await_entries, content_of, wait_for_futures
 from raftq.worker.bulk.signature import BulkParameters, entry_converter
 from raftq.worker.calls import per_job_context, unawaited_coroutines
@@ -58,6 +59,8 @@ class _WrittenOutcomes(list[Outcome]):
 class BulkHandler(Handler):
     parameters: BulkParameters
     takes_lists = True
+    #: Without a kind, the handler is the only one of its queue. It still takes messages that name its body's type.
+    kind = None
     _parameters_type = BulkParameters
 
     def __init__(
@@ -68,12 +71,14 @@ class BulkHandler(Handler):
         self.wait_seconds = wait_seconds
         #: True if the program expects the worker's middlewares around this handler, which they cannot wrap.
         self.expects_middleware = middleware
-        # Without a kind, the handler is the only one of its queue. It still takes messages that name its body's type.
-        self.kind, self.member_kinds = None, self.member_kinds.union(filter(None, [self.kind]))
         #: The nacks of a call share their jitter, and so their request.
         self._jitter = 0.0
 
-    def result_converter(self, names: Mapping[str, Any]) -> Callable[[Any], Any]:
+    @cached_property
+    def member_kinds(self) -> frozenset[str]:
+        return class_names(self.parameters.body.kind)
+
+    def _result_converter(self, names: Mapping[str, Any]) -> Callable[[Any], Any]:
         return entry_converter(self._function, names)
 
     def prepare_call(self, deliveries: Sequence[HandlerDelivery]) -> BulkCall:

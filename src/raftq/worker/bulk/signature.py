@@ -4,13 +4,17 @@ import inspect
 import operator
 from collections.abc import Callable, Mapping, Sequence
 from functools import reduce
-from types import NoneType, UnionType
-from typing import Any, Union, get_args, get_origin
+from types import NoneType
+from typing import Annotated, Any, Union, get_args, get_origin
+
+import msgspec
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.sync import SyncDelivery
 from raftq.client.values.reading import result_reader
-from raftq.worker.arguments.parameters import BodyConverter, Parameters, resolve_annotation, signature_of
+from raftq.client.values.type_facts import has_rules
+from raftq.worker.arguments.annotations import resolve_annotation, return_type, signature_of
+from raftq.worker.arguments.parameters import BodyConverter, Parameters
 from raftq.worker.bulk.result import BulkResult
 from raftq.worker.delivery import HandlerDelivery
 from raftq.worker.threads.thread_pool import name_of
@@ -29,7 +33,8 @@ class BulkParameters(Parameters):
         for index, parameter in enumerate(signature_of(function).parameters.values()):
             is_variadic = parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
             is_filled = index == len(self._getters) < 2 and parameter.kind is not parameter.KEYWORD_ONLY
-            item = _item_type(function, parameter, names) if is_filled and not is_variadic else None
+            is_read = is_filled and not is_variadic
+            item = _item_type(resolve_annotation(function, parameter, names)) if is_read else None
             if index == 0 and item not in (None, Delivery, SyncDelivery):
                 try:
                     self.body = BodyConverter(item)
@@ -55,10 +60,8 @@ class BulkParameters(Parameters):
 
 def entry_converter(function: Callable[..., Any], names: Mapping[str, Any]) -> Callable[[Any], Any]:
     """Like `result_converter`, for the result of one message. An exception is never stored as a result."""
-    annotation = signature_of(function).return_annotation
-    parameter = inspect.Parameter("result", inspect.Parameter.POSITIONAL_ONLY, annotation=annotation)
-    item = _item_type(function, parameter, names, (list, Sequence, BulkResult)) or Any
-    members = get_args(item) if get_origin(item) in (Union, UnionType) else (item,)
+    item = _item_type(return_type(function, names), (list, Sequence, BulkResult)) or Any
+    members = get_args(item) if get_origin(item) is Union else (item,)
     values = [member for member in members if not (inspect.isclass(member) and issubclass(member, BaseException))]
     try:
         return result_reader(reduce(operator.or_, values or [NoneType]))
@@ -66,16 +69,12 @@ def entry_converter(function: Callable[..., Any], names: Mapping[str, Any]) -> C
         raise TypeError(f"the results of {name_of(function)} cannot be kept: {error}") from error
 
 
-def _item_type(
-    function: Callable[..., Any],
-    parameter: inspect.Parameter,
-    names: Mapping[str, Any],
-    containers: tuple[type, ...] = (list, Sequence),
-) -> Any:
-    """Return `T` if the parameter is one of the containers of `T`, such as `list[T]`, and otherwise None."""
-    if parameter.annotation is parameter.empty:
-        return None
-    kind = resolve_annotation(function, parameter, dict(names))
+def _item_type(kind: Any, containers: tuple[type, ...] = (list, Sequence)) -> Any:
+    """Return `T` if the type is one of the containers of `T`, such as `list[T]`, and otherwise None."""
+    if get_origin(kind) is Annotated:
+        inner, *metadata = get_args(kind)
+        has_constraints = any(isinstance(each, msgspec.Meta) or has_rules(each) for each in metadata)
+        kind = kind if has_constraints else inner  # nothing could apply them to a whole list
     if (get_origin(kind) or kind) not in containers:
         return None
     return next(iter(get_args(kind)), Any) or NoneType

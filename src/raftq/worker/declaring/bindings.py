@@ -36,6 +36,13 @@ class QueueBinding(NamedTuple):
     def may_have_breaker(self) -> bool:
         return any(each.retries.circuit_breaker_seconds or each.has_options_per_message for each in self.handlers)
 
+    def resolve(self) -> None:
+        """Run the lazy imports of the handlers' annotations, and make the checks that have waited for them."""
+        for index, handler in enumerate(self.handlers):
+            handler.resolve()
+            if index and not handler.is_task:
+                _check_handlers_share(self.queue, handler, self.handlers[:index])
+
     @property
     def key(self) -> tuple[str, tuple[str, ...]]:
         return self.queue, tuple(self.options["groups"] or ())
@@ -113,8 +120,8 @@ def _check_handlers_share(queue: str, handler: Handler, others: Sequence[Handler
 
     own = handler.declared_options
     earlier = others[0].declared_options
-    kinds = {other.kind for other in others}
-    if own.groups != earlier.groups or None in {*kinds, handler.kind} or handler.kind in kinds:
+    kinds = [each.kind for each in (handler, *others) if each.is_resolved or each.has_own_kind]
+    if own.groups != earlier.groups or None in kinds or len(set(kinds)) < len(kinds):
         raise ValueError(
             f"{queue} already has the handler {names}, which would share the messages. Give {handler.name} "
             "another queue, or a dataclass or a `kind` of its own, or subscribe both queues to a topic"

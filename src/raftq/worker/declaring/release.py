@@ -5,15 +5,17 @@ A change that the name misses leaves a job to its timer. A needless change costs
 
 import inspect
 import sys
+from annotationlib import Format
 from collections import defaultdict
 from collections.abc import Iterable
 from contextlib import suppress
 from hashlib import blake2b
 from pathlib import Path
-from typing import Any, get_args, get_origin, get_type_hints
+from typing import Any, TypeVar, get_args, get_origin, get_type_hints
 
 from raftq import __version__
-from raftq.worker.arguments.parameters import signature_of
+from raftq.client.values.aliases import is_alias
+from raftq.worker.arguments.annotations import signature_of
 from raftq.worker.declaring.bindings import QueueBinding
 from raftq.worker.jobs.handler import Handler
 
@@ -53,7 +55,8 @@ def _parameter_names(handler: Handler) -> list[str]:
 
 
 def _is_users_code(value: Any) -> bool:
-    module = getattr(value, "__module__", None) if inspect.isclass(value) or inspect.isroutine(value) else None
+    is_declared = inspect.isclass(value) or inspect.isroutine(value) or is_alias(value)
+    module = getattr(value, "__module__", None) if is_declared else None
     return isinstance(module, str) and module.partition(".")[0] not in _FOREIGN_PACKAGES
 
 
@@ -68,6 +71,12 @@ def _visit(value: Any, seen: dict[int, Any]) -> None:
             _visit(part, seen)
         if (origin := get_origin(value)) is not None:
             _visit(origin, seen)
+        elif is_alias(value):
+            _visit(value.__value__, seen)
+        elif isinstance(value, TypeVar):
+            for part in (value.__bound__, *value.__constraints__):
+                _visit(part, seen)
         elif _is_users_code(value):
-            for part in (*getattr(value, "__bases__", ()), *get_type_hints(value).values()):
+            hints = get_type_hints(value, format=Format.FORWARDREF)  # an undefined name must not hide the others
+            for part in (*getattr(value, "__bases__", ()), *hints.values()):
                 _visit(part, seen)

@@ -2,8 +2,10 @@
 
 from collections.abc import Callable, Iterable, Mapping, Sized
 from contextlib import nullcontext
+from dataclasses import dataclass
+from functools import cached_property
 from types import NoneType
-from typing import Any, NamedTuple
+from typing import Any, Protocol
 
 from msgspec import UNSET, structs
 
@@ -15,7 +17,7 @@ from raftq.client.values.hand_over import IMMUTABLE, copy_of_body
 from raftq.client.values.writing import DumpingOnce, encode_for_any_reader, encode_hook
 from raftq.worker.arguments import wait_for_warnings
 from raftq.worker.arguments.kind_routing import with_kind
-from raftq.worker.arguments.parameters import RESULT_MARK, BodyConverter
+from raftq.worker.arguments.parameters import RESULT_MARK, BodyConverter, Parameters
 from raftq.worker.enqueuing.submission import Submission
 from raftq.worker.handler_function import BulkOptions, EnqueueManyOptions, NextOptions, Options
 
@@ -36,11 +38,20 @@ _OPTION_HINTS = {
 }
 
 
-class EnqueueTarget(NamedTuple):
+class TargetHandler(Protocol):
+    #: False while reading `parameters` may run a lazy import.
+    is_resolved: bool
+
+    @property
+    def parameters(self) -> Parameters: ...
+
+
+@dataclass(frozen=True)
+class EnqueueTarget:
     name: str
     queue: str
-    #: Converts the body to the handler's parameter type. None if the function takes only the delivery.
-    body: BodyConverter | None
+    #: None for messages that are addressed by queue name.
+    handler: TargetHandler | None
     #: The worker's middlewares. A middleware may convert a body before the function receives it, so if there are any, a
     #: body of the wrong type is not refused at enqueue time.
     middlewares: Sized
@@ -48,10 +59,18 @@ class EnqueueTarget(NamedTuple):
     kind: Callable[[], str | None] = lambda: None
     #: The handler's worker. None for messages that are addressed by queue name.
     recipient: Recipient | None = None
-    #: False if the function cannot see how the wait for a signal has ended.
-    takes_delivery: bool = True
     #: False if the messages are sent at once, even in a Django transaction.
     uses_outbox: bool = True
+
+    @cached_property
+    def body(self) -> BodyConverter | None:
+        """Converts the body to the handler's parameter type. None if the function takes only the delivery."""
+        return None if self.handler is None else self.handler.parameters.body
+
+    @cached_property
+    def takes_delivery(self) -> bool:
+        """False if the function cannot see how the wait for a signal has ended."""
+        return self.handler is None or self.handler.parameters.takes_delivery
 
     def submission(self, bodies: tuple[Any, ...], options: dict[str, Any]) -> Submission:
         """Build the message for the arguments of `enqueue`.

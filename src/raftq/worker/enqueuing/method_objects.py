@@ -150,6 +150,8 @@ def _body(target: EnqueueTarget, method: str) -> list[Parameter]:
         return []
     if method.endswith("_many"):
         return [Parameter("bodies", Parameter.POSITIONAL_OR_KEYWORD, annotation="Iterable")]
+    if target.handler is not None and not target.handler.is_resolved:  # the type needs a lazy import
+        return [Parameter("body", Parameter.POSITIONAL_OR_KEYWORD, default=None, annotation=Any)]
     kind = Any if target.body is None else target.body.kind
     default = None if target.body is None or kind is NoneType else Parameter.empty
     return [Parameter("body", Parameter.POSITIONAL_OR_KEYWORD, default=default, annotation=kind)]

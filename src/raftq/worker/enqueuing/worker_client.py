@@ -26,12 +26,11 @@ from raftq.client.models import EnqueuedMessage, Job
 from raftq.client.operations.jobs import job_poller
 from raftq.client.producing.watch import JobWatch
 from raftq.client.sync import Client
-from raftq.worker.arguments.parameters import Parameters
 from raftq.worker.delivery import CompletedAwaitable
 from raftq.worker.enqueuing import django_outbox
 from raftq.worker.enqueuing.await_guard import calling_frame, guarded
 from raftq.worker.enqueuing.django_outbox import Project, UnsentMessage, UnsentNow
-from raftq.worker.enqueuing.enqueue_target import EnqueueTarget
+from raftq.worker.enqueuing.enqueue_target import EnqueueTarget, TargetHandler
 from raftq.worker.enqueuing.method_objects import NAMES, HandlerMethod, RefusedMethod, add_attribute
 from raftq.worker.enqueuing.shared_reads import SharedReads
 from raftq.worker.enqueuing.submission import Submission
@@ -109,7 +108,7 @@ class WorkerClient:
         function: Any,
         queue: str,
         read: Callable[[Any], Any] | None,
-        parameters: Parameters,
+        handler: TargetHandler,
         middlewares: Sized,
         kind: Callable[[], str | None],
         *,
@@ -128,9 +127,7 @@ class WorkerClient:
 
         existing = getattr(function, "enqueue", None)
         if existing is None:
-            target = EnqueueTarget(
-                name, queue, parameters.body, middlewares, kind, self, parameters.takes_delivery, uses_outbox
-            )
+            target = EnqueueTarget(name, queue, handler, middlewares, kind, self, uses_outbox)
             for method in self._methods(target, is_async=is_async):
                 if getattr(function, vars(method)["__name__"], None) is None:
                     add_attribute(function, vars(method)["__name__"], method)

@@ -8,7 +8,7 @@ from raftq.client.encoding.codec import CodecFailure
 from raftq.client.errors import RaftqError, is_rejection, one_line
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.pauses import PauseQueue
-from raftq.worker.arguments.parameters import signature_of
+from raftq.worker.arguments.annotations import signature_of
 from raftq.worker.failures.decision import RetryOn, Unfinished
 from raftq.worker.failures.retry_later import RetryLater, checked_delay
 from raftq.worker.processes.messages import JobCrashed, Verdict

@@ -7,7 +7,8 @@ import sys
 import threading
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import cached_property, partial
+from contextlib import suppress
+from functools import cache, cached_property, partial
 from types import CoroutineType, NoneType
 from typing import TYPE_CHECKING, Any
 
@@ -18,8 +19,9 @@ from raftq.client.encoding.tracebacks import traceback_of
 from raftq.client.errors import LeaseLost
 from raftq.client.log import Log
 from raftq.worker.arguments import wait_for_warnings
-from raftq.worker.arguments.kind_routing import kind_of, member_kinds
-from raftq.worker.arguments.parameters import Parameters, result_converter, signature_of
+from raftq.worker.arguments.annotations import has_pending_import, return_type
+from raftq.worker.arguments.kind_routing import class_names, kind_of, member_kinds
+from raftq.worker.arguments.parameters import Parameters, result_converter
 from raftq.worker.calls import per_job_context
 from raftq.worker.calls.per_job_context import NO_CONTEXT
 from raftq.worker.delivery import HandlerDelivery
@@ -83,7 +85,6 @@ class Handler:
         #: The largest `retries` of the handlers of its queue, once a worker has set that queue up.
         self.most_retries = self.retries.maximum
         self.dead_letter_queue = options.dead_letter_queue
-        self.parameters = self._parameters_type(function, names)
         #: Has an item for each call of the function that may outlive its job: in a thread, or in a cancelled task.
         self.running_calls: set[object] = set()
         #: How long the queue stores the function's results. None: results are dropped.
@@ -95,17 +96,37 @@ class Handler:
         self.process = options.process
         if options.process and self.is_async:
             raise TypeError(f"{self.name} is async, so it cannot run in a process: write `def`")
-        #: `kind` is the value of the message attribute `kind` that routes messages to this handler. `has_own_kind` is
-        #: true if the program has set it explicitly, and false if it is derived from the body's type.
+        #: True if the program has set `kind` explicitly, and false if it is derived from the body's type.
         self.has_own_kind = options.kind is not None
-        self.kind = options.kind
-        body = self.parameters.body
-        self.member_kinds = member_kinds(None if body is None else body.kind)
-        if body is not None:
-            if options.kind:
-                kinds.declare_kind(options.kind, filter(None, [kind_of(body.kind), *self.member_kinds]))
-            else:
-                self.kind = kind_of(body.kind)
+        self._names = names
+        #: False while the annotations wait for a lazy import. Reading `parameters` runs that import.
+        self.is_resolved = False
+        if not has_pending_import(function):
+            self.resolve()
+            self._names = {}  # they may keep the variables of a function alive
+
+    def resolve(self) -> None:
+        """Read the function's annotations. Raises TypeError if it cannot be a handler."""
+        _ = self.parameters
+
+    @cached_property
+    def parameters(self) -> Parameters:
+        parameters = self._parameters_type(self.declared_function, self._names)
+        if parameters.body is not None and (own_kind := self.declared_options.kind):
+            kinds.declare_kind(own_kind, class_names(parameters.body.kind))
+        self.is_resolved = True
+        return parameters
+
+    @cached_property
+    def kind(self) -> str | None:
+        """The value of the message attribute `kind` that routes messages to this handler."""
+        if self.declared_options.kind or self.parameters.body is None:
+            return self.declared_options.kind
+        return kind_of(self.parameters.body.kind)
+
+    @cached_property
+    def member_kinds(self) -> frozenset[str]:
+        return frozenset() if self.parameters.body is None else member_kinds(self.parameters.body.kind)
 
     async def options(self, _delivery: Delivery, _context: HandlerContext, /) -> tuple[Retries, WorkSpec]:
         """Return the retry policy and the timeout for a message. A subclass may choose them per message."""
@@ -147,7 +168,15 @@ class Handler:
     def takes_body(self) -> bool:
         return self.parameters.body is not None
 
-    def result_converter(self, names: Mapping[str, Any]) -> Callable[[Any], Any]:
+    def result_reader(self, names: Mapping[str, Any]) -> Callable[[Any], Any]:
+        """Return a function that converts a stored result. Raises TypeError, unless that needs a lazy import."""
+        if self.is_resolved:
+            return self._result_converter(names)
+
+        converter = cache(partial(self._result_converter, names))
+        return lambda result: converter()(result)
+
+    def _result_converter(self, names: Mapping[str, Any]) -> Callable[[Any], Any]:
         return result_converter(self._function, names)
 
     def fits(self, body: Any) -> bool:
@@ -177,10 +206,12 @@ class Handler:
         """Return the type with which a subclass's results are read back."""
         return None
 
-    @property
+    @cached_property
     def returns_nothing(self) -> bool:
         """Whether the function is annotated with `-> None`, so that no reader can miss its result."""
-        return signature_of(self.declared_function).return_annotation in (None, "None", NoneType)
+        with suppress(Exception):  # an annotation is arbitrary code
+            return return_type(self.declared_function, {}) is NoneType
+        return False
 
     def failure_result(self, delivery: HandlerDelivery, error: BaseException) -> JobResult:
         """Return how a handler process reports this exception to the worker."""

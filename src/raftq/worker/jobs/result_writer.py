@@ -8,7 +8,6 @@ import functools
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from inspect import Parameter
 from typing import Any, NamedTuple
 
 from raftq.client.consuming.delivery import Delivery, lease_of, passes_result
@@ -17,7 +16,7 @@ from raftq.client.values.columns import has_pending_row
 from raftq.client.values.hand_over import IMMUTABLE, hand_over
 from raftq.client.values.value_type import ValueType
 from raftq.client.values.writing import DumpingOnce, Dumps
-from raftq.worker.arguments.parameters import resolve_annotation, signature_of
+from raftq.worker.arguments.annotations import return_type
 from raftq.worker.threads.thread_pool import LAZY
 
 
@@ -41,9 +40,7 @@ class ResultWriter:
     def _annotated(self) -> ValueType:
         """A handler's return annotation, which its reader may use. One that cannot be resolved counts as `Any`."""
         with suppress(Exception):  # an annotation is arbitrary code
-            annotation = signature_of(self._function).return_annotation
-            parameter = Parameter("result", Parameter.POSITIONAL_ONLY, annotation=annotation)
-            return ValueType(resolve_annotation(self._function, parameter, {}))
+            return ValueType(return_type(self._function, {}))
         return ValueType()
 
     def at_return(self, delivery: Delivery, result: Any, dumps: Dumps | None = None) -> Any:

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from raftq.client.validation import queue_name
-from raftq.worker.arguments.parameters import globals_of
+from raftq.worker.arguments.annotations import globals_of
 from raftq.worker.enqueuing.django_outbox import django_settings
 from raftq.worker.options import HandlerOptions
 from raftq.worker.tasks.handler import TaskHandler

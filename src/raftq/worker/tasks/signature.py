@@ -15,6 +15,7 @@ from raftq.client.log import Log
 from raftq.client.sync import SyncDelivery
 from raftq.client.values import columns
 from raftq.client.values.advice import warn_of_doubts, warn_of_dropped_field
+from raftq.client.values.aliases import is_sentinel
 from raftq.client.values.changes import are_identical, first_change, is_json_scalar
 from raftq.client.values.dropped_fields import declared_names
 from raftq.client.values.error_texts import describe, unknown_name
@@ -22,7 +23,14 @@ from raftq.client.values.type_facts import union_members
 from raftq.client.values.value_type import ValueType
 from raftq.client.values.writing import to_plain
 from raftq.requests import TYPE_NOTES
-from raftq.worker.arguments.parameters import globals_of, resolve_annotation, signature_of, validation_text
+from raftq.worker.arguments.annotations import (
+    globals_of,
+    has_pending_import,
+    resolve_annotation,
+    result_parameter,
+    signature_of,
+)
+from raftq.worker.arguments.parameters import validation_text
 from raftq.worker.tasks.call_options import advice_for_keywords
 
 #: Stands for the result among the names of the parameters.
@@ -100,16 +108,21 @@ class TaskSignature:
                 f"nothing fills the first parameter of {self.name}: a task is a plain function, which gets the ids of "
                 "its objects. For the running job, call raftq.current_delivery()"
             )
+        if not has_pending_import(self._function):
+            self._refuse_deliveries()
+
+    def _refuse_deliveries(self) -> None:
         for key, parameter in self._named.items():
-            if "Delivery" in str(parameter.annotation) and self._is_delivery(parameter):
+            if self._is_delivery(parameter):
                 raise TypeError(
                     f"the caller fills all parameters of {self.name}: replace {key!r} by raftq.current_delivery()"
                 )
 
     def _is_delivery(self, parameter: Parameter) -> bool:
         """A name that is not defined yet may become a class of the program."""
+        is_undefined = "Delivery" in str(parameter.annotation) and "Delivery" not in self._globals
+        names = {"Delivery": object, **self._names} if is_undefined else self._names
         with suppress(Exception):
-            names = {"Delivery": object, **self._globals, **self._names}
             members = union_members(resolve_annotation(self._function, parameter, names))
             return any(member in (Delivery, SyncDelivery) for member in members)
         return False
@@ -130,14 +143,12 @@ class TaskSignature:
         return found
 
     def _resolve(self, key: str) -> ValueType:
-        parameter = self._signature.parameters.get(key)
-        if parameter is None:
-            parameter = Parameter("result", Parameter.POSITIONAL_ONLY, annotation=self._signature.return_annotation)
+        parameter = self._signature.parameters.get(key) or result_parameter(self._signature)
         if parameter.annotation is Parameter.empty:
             return ValueType()
 
         try:
-            kind = resolve_annotation(self._function, parameter, dict(self._names))
+            kind = resolve_annotation(self._function, parameter, self._names)
             if parameter.default is None and kind is not Any:  # as in `limit: int = None`
                 kind = Optional[kind]  # noqa: UP045 - not every annotation supports `|`
             return ValueType(tuple[kind, ...] if key == self._var_args else kind)  # type: ignore[valid-type]
@@ -152,6 +163,7 @@ class TaskSignature:
         try:
             given = self._signature.bind(*args, **kwargs).arguments
         except TypeError as error:
+            self._refuse_deliveries()  # a lazy import may have hidden them from the decorator
             advice = advice_for_keywords(self.name, kwargs.keys() - self._named.keys())
             if not advice and hasattr(self._function, "__wrapped__"):
                 advice = ". If a decorator supplies an argument, let the task call the decorated function instead"
@@ -168,6 +180,8 @@ class TaskSignature:
             try:
                 self._add_argument(call, key, value)
             except Exception as error:  # the program's validators and comparisons may raise anything
+                if is_sentinel(value) and key in self._named and value is self._named[key].default:
+                    continue  # the worker passes the default for an argument that the body lacks
                 self._types = {}  # a test may have replaced a class for a while, as freezegun does
                 why = validation_text(error) if isinstance(error, TypeError | ValueError) else one_line(error)
                 raise TypeError(f"{self.name}(): the argument {key!r} cannot be sent: {why}") from None
