@@ -25,7 +25,6 @@ from raftq.client.encoding import tracing
 from raftq.client.errors import Rejected, Unauthorized
 from raftq.client.models import Attribute, NewMessage
 from raftq.client.transactions import Enqueue
-from raftq.queues import versions
 from raftq.worker.failures.decision import Retries
 from raftq.worker.running import run_loop
 from raftq.worker.worker import Worker
@@ -397,46 +396,6 @@ async def test_a_rejected_message_is_dead_lettered_at_once(client: AsyncClient) 
         "rejected: there is no bob",
         "rejected: the body does not fit the handler: Object missing required field `to`",
     }
-
-
-@pytest.mark.machine_version(versions.IMPLICIT_DEAD_LETTERS - 1)
-async def test_before_the_upgrade_no_reject_discards_a_message(node: Node, caplog: pytest.LogCaptureFixture) -> None:
-    async with AsyncClient(node.url, namespace="billing") as client:
-        worker = Worker(client)
-
-        @worker.handler(QUEUE, retries=0)
-        async def refuse(delivery: Delivery) -> None:
-            if delivery.failures < 3:
-                raise Rejected("not yet")
-
-        await enqueued(client, 1)
-        async with at_work(worker):
-            for failures in (1, 2, 3):
-                await until(lambda least=failures: worker.counts.ended[QUEUE, "nacked"] >= least)
-                node.replica.later(10)
-            await until(lambda: worker.counts.ended[QUEUE, "acked"])
-        totals = (await client.stats(QUEUE))["totals"]
-    assert (totals["discarded"], totals["rejected"]) == (0, 0)
-    assert caplog.text.count("run raftq queues set --namespace billing jobs --dead-letter-queue dead") == 1
-    assert "is retried forever" in caplog.text
-
-
-@pytest.mark.machine_version(versions.IMPLICIT_DEAD_LETTERS - 1)
-async def test_the_warning_about_a_missing_dead_letter_queue_says_when_messages_are_discarded(
-    client: AsyncClient, caplog: pytest.LogCaptureFixture
-) -> None:
-    await client.define_queue(QUEUE, {"max_failures": 1})
-    worker = Worker(client)
-
-    @worker.handler(QUEUE)
-    async def refuse(delivery: Delivery) -> None:
-        raise Rejected("no such user")
-
-    await enqueued(client, 1)
-    async with at_work(worker):
-        await until(lambda: worker.counts.ended[QUEUE, "nacked"])
-    assert "is retried until it is discarded after failure 1" in caplog.text
-    assert (await client.stats(QUEUE))["totals"]["discarded"] == 1
 
 
 async def test_a_message_whose_workers_died_is_not_given_up_unhandled(node: Node, client: AsyncClient) -> None:

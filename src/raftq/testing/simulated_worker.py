@@ -383,7 +383,7 @@ class SimulatedWorker:
 
     def _set_last_attempt(self, leased: _LeasedJob, retries: Retries) -> None:
         settings = self._settings(leased.job)
-        leased.delivery.is_last_attempt = failure_would_end(leased.delivery, retries, settings, None)
+        leased.delivery.is_last_attempt = failure_would_end(leased.delivery, retries, settings)
 
     def _is_paused(self, job: Job) -> bool:
         return self._jobs.pauses.until_seconds(*self._jobs.group_of(job.message)) > self._jobs.now_seconds

@@ -120,7 +120,7 @@ def test_the_pause_of_a_group_splits_a_call_with_several_groups(groups, is_for_g
         ({}, 2, "failed", 2),
         ({}, 1, None, 2),
         ({}, 2, DIED_ALONE, 3),
-        ({"dead_letter_queue": None}, 2, "failed", 6),
+        ({"dead_letter_queue": None}, 2, "failed", 2),
     ],
 )
 def test_a_last_retry_runs_alone_and_a_crash_earns_another(settings, retries, reason, first_alone) -> None:

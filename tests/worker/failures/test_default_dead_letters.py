@@ -4,12 +4,9 @@ import random
 
 import pytest
 
-from raftq import AsyncClient, Delivery, LeaseLost, QueueSettings, Rejected, Worker
+from raftq import Delivery, LeaseLost, QueueSettings, Rejected, Worker
 from raftq.client.consuming.delivery import lease_of
-from raftq.queues import retries, versions
-from raftq.replication.commands import SetVersion
-from tests.client.memory_node import URL, MemoryNode
-from tests.worker import virtual_time
+from raftq.queues import retries
 from tests.worker.helpers import QUEUE, enqueued
 from tests.worker.memory_worker import drain, with_memory_node
 
@@ -80,26 +77,6 @@ async def test_retries_end_a_job_that_crashes_its_worker(client):
 
     [reason] = await reasons(client)
     assert "failed 3 times, and may crash workers" in reason
-
-
-def test_a_job_is_retried_until_the_upgrade_and_then_rejected():
-    async def run():
-        node = MemoryNode(versions.IMPLICIT_DEAD_LETTERS - 1)
-        async with AsyncClient(URL, transport=node) as client:
-            worker = Worker(client)
-
-            @worker.handler(QUEUE, retries=0, backoff_seconds=0)
-            async def job(delivery: Delivery) -> None:
-                if delivery.failures == 3:
-                    node.replica.apply(SetVersion(versions.IMPLICIT_DEAD_LETTERS))
-                raise OSError
-
-            await enqueued(client, 1)
-            await drain(worker)
-            totals = (await client.stats(QUEUE))["totals"]
-            assert (totals["nacked"], totals["dead_lettered"], totals["discarded"]) == (3, 1, 0)
-
-    virtual_time.run(run())
 
 
 @with_memory_node

@@ -9,7 +9,6 @@ import pytest
 from raftq import AsyncClient, Delivery, NewMessage, SyncDelivery, Worker
 from raftq.client.lease_guard.guard import SharedLeases
 from raftq.client.producing import dropped_message_warnings
-from raftq.queues import versions
 from tests.client.fake_nodes import Node
 from tests.worker.helpers import QUEUE, enqueued
 
@@ -33,14 +32,11 @@ async def test_a_nack_counts_as_a_retry_and_a_release_does_not(client: AsyncClie
     assert (failures, letter.dead_letter.reason) == ([0, 1, 2, 2], "rejected: busy")
 
 
-@pytest.mark.parametrize(
-    "retries", [None, pytest.param(1, marks=pytest.mark.machine_version(versions.IMPLICIT_DEAD_LETTERS - 1))]
-)
 @pytest.mark.parametrize("nacks", [False, True])
 async def test_a_message_that_keeps_failing_without_a_dead_letter_queue_stays_and_is_one_error(
-    client: AsyncClient, caplog: pytest.LogCaptureFixture, nacks: bool, retries: int | None
+    client: AsyncClient, caplog: pytest.LogCaptureFixture, nacks: bool
 ) -> None:
-    worker = Worker(client, retries=retries)
+    worker = Worker(client)
 
     @worker.handler(QUEUE, backoff_seconds=0)
     async def work(delivery: Delivery) -> None:

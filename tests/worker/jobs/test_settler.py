@@ -12,7 +12,6 @@ from raftq import Delivery, NewMessage, NextMessage, PauseQueue, Refused, Reject
 from raftq.client.connection.http.transport import NotSent
 from raftq.client.consuming.delivery import lease_of
 from raftq.client.consuming.lease import Lease
-from raftq.queues import versions
 from raftq.worker.failures.settings_cache import SettingsCache
 from tests.client.memory_node import MemoryNode
 from tests.worker.helpers import QUEUE, at_work, enqueued
@@ -272,21 +271,6 @@ async def test_a_dead_letter_queue_that_was_unset_during_a_job_is_restored_for_i
     await drain(worker)
     assert (await dead_bodies(client), worker.counts.ended.total()) == ([1], 1)
     assert (await client.queue_settings(QUEUE))["max_failures"] > 30
-
-
-@pytest.mark.parametrize("version", [versions.IMPLICIT_DEAD_LETTERS - 1])
-@with_memory_node
-async def test_a_reject_that_would_discard_is_retried_with_one_warning(client, caplog, version):
-    worker = Worker(client)
-
-    @worker.handler(QUEUE)
-    async def pay(_number: int) -> None:
-        raise Rejected("no such user")
-
-    await client.define_queue(QUEUE, {"max_failures": 3})
-    await enqueued(client, 1)
-    await drain(worker)
-    assert (worker.counts.ended, caplog.text.count("discarded after failure 3")) == ({(QUEUE, "nacked"): 3}, 1)
 
 
 @pytest.mark.parametrize("is_for_group", [False, True])

@@ -182,14 +182,8 @@ def test_a_job_whose_notes_are_missing_or_do_not_match_does_not_run(body):
         run_message(body, raftq_converted="raftq-types")
 
 
-@pytest.mark.parametrize("extras", [dict[str, Path], dict[str, bytes]])
-def test_a_call_is_refused_if_an_older_worker_would_take_its_notes_for_a_keyword(extras):
-    with pytest.raises(TypeError, match=r"the argument 'value' cannot be sent: an older worker .* \*\*kwargs"):
-        task_of(extras=extras).message(ID)
-
-
-@pytest.mark.parametrize("extras", [Any, dict, dict[str, str], date])
-def test_the_notes_are_listed_so_that_an_older_worker_leaves_the_job(extras):
+@pytest.mark.parametrize("extras", [Any, dict, dict[str, str], dict[str, Path], dict[str, bytes], date])
+def test_the_notes_are_listed_whatever_the_keywords_take(extras):
     assert task_of(extras=extras).message(ID).attributes["raftq_converted"] == "raftq-types"
 
 

@@ -3,7 +3,6 @@
 This module performs no I/O. The worker and the `Recorder` make the calls, and settle the messages.
 """
 
-import math
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -12,7 +11,6 @@ from random import Random
 from typing import Any, Protocol
 
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.operations.queues import dead_letters_to
 from raftq.client.pauses import asks_for_group_pause
 from raftq.worker.bulk.unfinished import PauseHistory
 from raftq.worker.failures.decision import Retries
@@ -43,8 +41,7 @@ def is_last_attempt(message: Attempted, retries: Retries, settings: Mapping[str,
     A message whose lease has expired gets an extra attempt. `settings` are empty if they are unknown.
     """
     limit = failure_limit(settings)
-    is_retried_forever = bool(settings) and limit == math.inf and dead_letters_to(settings) is None
-    if is_retried_forever or not message.failures:
+    if not message.failures:
         return False
     return message.failures + 1 >= limit or retries.are_used_up(message.failures - may_have_crashed(message.delivery))
 

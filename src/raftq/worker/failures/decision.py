@@ -9,7 +9,6 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import is_rejection
-from raftq.client.operations.queues import dead_letters_to
 from raftq.client.pauses import asks_for_group_pause, requested_pause_seconds
 from raftq.worker.failures.retry_later import retry_request
 from raftq.worker.job_state import job_of
@@ -116,8 +115,7 @@ def decide(
     """Return how to settle a message whose handler has not settled it.
 
     error: the job's exception, or None if the job has succeeded.
-    settings: the queue's settings, which matter only for a retry or a dead letter. None stands for a queue that
-        keeps rejected messages and has no `backoff`.
+    settings: the queue's settings, which matter only for a retry. None stands for a queue without `backoff`.
     is_outage: a circuit breaker protects the message.
     jitter: a random number from 0 to 1, which shortens the default backoff.
     """
@@ -128,8 +126,7 @@ def decide(
     is_rejected = retries.rejects(error, delivery)
     if is_outage and not is_rejected and retry_request(error) is None:
         return Decision("release", release_seconds(delivery))
-    is_kept = settings is None or dead_letters_to(settings) is not None
-    if is_kept and (is_rejected or retries.are_used_up(delivery.failures)):
+    if is_rejected or retries.are_used_up(delivery.failures):
         return Decision("dead letter")
     if (chosen_seconds := retries.chosen_delay_seconds(error, delivery)) is not None:
         return Decision("retry", chosen_seconds)

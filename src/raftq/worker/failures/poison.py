@@ -17,7 +17,6 @@ import math
 from collections.abc import Mapping
 from typing import Any, Literal, Protocol
 
-from raftq.client.operations.queues import dead_letters_to
 from raftq.requests import DIED_ALONE
 from raftq.worker.failures import queue_setup
 
@@ -65,8 +64,7 @@ def treatment(message: Leased, queue: str, settings: Mapping[str, Any], retries:
     retries: the consumer's own limit, if it has one.
     """
     limit = failure_limit(settings)
-    is_retried_forever = bool(settings) and limit == math.inf and dead_letters_to(settings) is None
-    if is_retried_forever or not message.failures:
+    if not message.failures:
         return "none"
     is_last = message.failures + 1 >= limit
     if not is_last and (retries is None or message.failures <= retries):

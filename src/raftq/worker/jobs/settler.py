@@ -84,7 +84,6 @@ class Settler:
 
     def __init__(self, handler: SettlingHandler) -> None:
         self._handler = handler
-        self._has_warned = False
         self._unfit_log = RateLimitedLog(_log)
         #: A failure without a reason would look like a crash.
         self._default_nack_reason = f"nacked by {handler.name}"
@@ -181,7 +180,7 @@ class Settler:
     ) -> None:
         """Tell the function whether this is its last attempt. Its own nack then rejects the message."""
         settings = self._handler.settings.latest
-        wrapped.is_last_attempt = failure_would_end(delivery, retries, settings, self._handler.dead_letter_queue)
+        wrapped.is_last_attempt = failure_would_end(delivery, retries, settings)
         lease_of(delivery).set_default_nack_reason(self._default_nack_reason)
         job_of(wrapped).find_traceback = self._handler.traceback
         is_last = retries.are_used_up(delivery.failures)
@@ -248,7 +247,7 @@ class Settler:
                 raise
         else:
             settings = await handler.settings.cached(context.client, delivery.queue)
-            # `retry_on` must not change its mind now: with outdated settings, a reject could discard the message.
+            # `retry_on` must not change its mind now: a reject needs the settings that are not cached.
             retries = retries._replace(rule=None)
         decision = decide(cause, delivery, retries, settings, jitter=handler.retry_jitter())
         if error is not None:
@@ -268,7 +267,7 @@ class Settler:
         return "nacked"
 
     async def _settings_for_reject(self, delivery: Delivery, client: AsyncClient) -> Mapping[str, Any]:
-        """Read the settings without the cache: during an upgrade, a reject may still discard the message."""
+        """Read the settings without the cache, and restore the handler's dead-letter queue before it is needed."""
         handler = self._handler
         settings = await handler.settings.read(client, delivery.queue)
         dead = settings["dead_letter_queue"]
@@ -278,10 +277,7 @@ class Settler:
             dead = await queue_setup.ensure_dead_letter_queue(
                 client, delivery.queue, handler.dead_letter_queue, handler.most_retries
             )
-        current = {**settings, "dead_letter_queue": dead}
-        if dead_letters_to(current) is None:
-            self._warn_of_older_cluster(delivery, client, settings["max_failures"])
-        return current
+        return {**settings, "dead_letter_queue": dead}
 
     async def _on_late_nack(
         self,
@@ -298,7 +294,8 @@ class Settler:
         is_last: the message has no retries left.
         """
         reason = reason or self._default_nack_reason
-        if is_last and dead_letters_to(settings := await self._settings_for_reject(delivery, context.client)):
+        if is_last:
+            settings = await self._settings_for_reject(delivery, context.client)
             await _reject(delivery, reason, traceback, settings, logging.ERROR)
             return True
         await self._log_if_stuck(delivery, reason, context, retries, None)
@@ -315,22 +312,10 @@ class Settler:
             if settings and _attempts_max(retries, settings) == math.inf:
                 context.failures.log_stuck(delivery, reason, error)
 
-    def _warn_of_older_cluster(self, delivery: Delivery, client: AsyncClient, max_failures: int | None) -> None:
-        if not self._has_warned:
-            self._has_warned = True
-            _log.warning(
-                "%s is retried %s, since %s has no dead-letter queue: upgrade all nodes to 0.17.0, "
-                "or run %s --dead-letter-queue dead",
-                label(delivery),
-                "forever" if max_failures is None else f"until it is discarded after failure {max_failures}",
-                delivery.queue,
-                queue_setup.settings_command(client, delivery.queue),
-            )
-
 
 def _attempts_max(retries: Retries, settings: Mapping[str, Any]) -> float:
     attempts = failure_limit(settings)
-    if retries.maximum is not None and dead_letters_to(settings):
+    if retries.maximum is not None:
         return min(attempts, retries.maximum + 1)
     return attempts
 
@@ -347,19 +332,16 @@ def _next_attempt(decision: Decision) -> str:
     return f"the next in {round(decision.delay_seconds, 1):.12g} s"
 
 
-def failure_would_end(
-    delivery: Delivery, retries: Retries, settings: Mapping[str, Any], dead_letter_queue: str | None
-) -> bool:
+def failure_would_end(delivery: Delivery, retries: Retries, settings: Mapping[str, Any]) -> bool:
     """Return whether an ordinary failure would dead-letter or discard the message: see `Delivery.is_last_attempt`.
 
     settings: the queue's settings, or empty if they are unknown.
-    dead_letter_queue: the handler's option, which the worker restores if the queue lacks one.
     """
     if job_of(delivery).breaker_was_open:
         return False
     if delivery.failures + 1 >= failure_limit(settings):
         return True
-    return retries.are_used_up(delivery.failures) and bool(dead_letter_queue or dead_letters_to(settings))
+    return retries.are_used_up(delivery.failures)
 
 
 async def _reject(

@@ -53,7 +53,7 @@ class Call(NamedTuple):
 class EncodedCall(NamedTuple):
     body: dict[str, Any]
     #: The names of the arguments that only their annotations restore. If the body has `TYPE_NOTES`, that is listed too:
-    #: 0.16.0 then takes it for an argument that it cannot convert, and leaves the job to a newer worker.
+    #: a worker then notices if an edit has lost the notes.
     converted: set[str]
 
 
@@ -187,19 +187,9 @@ class TaskSignature:
                 raise TypeError(f"{self.name}(): the argument {key!r} cannot be sent: {why}") from None
 
         if TYPE_NOTES in call.body:
-            notes = call.body[TYPE_NOTES] = call.body.pop(TYPE_NOTES)  # people read the arguments first
-            self._refuse_notes_that_fit_kwargs(notes)
+            call.body[TYPE_NOTES] = call.body.pop(TYPE_NOTES)  # people read the arguments first
             call.converted.add(TYPE_NOTES)
         return call
-
-    def _refuse_notes_that_fit_kwargs(self, notes: dict[str, Any]) -> None:
-        """A worker of 0.16.0 would convert such notes into an item of `**kwargs`, and run the job with text."""
-        with suppress(Misfit):
-            self._decode_argument(TYPE_NOTES, notes, was_converted=True)
-            raise TypeError(
-                f"{self.name}(): the argument {next(iter(notes))!r} cannot be sent: an older worker would take the "
-                f"names of its types for an item of **{self._var_kwargs}. Annotate it with its type"
-            )
 
     def _add_argument(self, call: EncodedCall, key: str, value: Any) -> None:
         """Take the steps of a worker, and compare."""
