@@ -162,7 +162,7 @@ class TaskCaller[**P, R_co]:
             ValueError: The task has several queues, and `using` has named none.
         """
         check_message_id(job_id)
-        return bound_to(self._task, TaskJob[R_co](self._queue_of_earlier_jobs(), job_id))
+        return bound_to(self._task, TaskJob(self._queue_of_earlier_jobs(), job_id))
 
     def job_by_key(
         self, *, dedup_id: str | int | UUID | None = None, replace_key: str | int | UUID | None = None
@@ -251,7 +251,7 @@ class TaskCaller[**P, R_co]:
         if not found:
             raise errors[0]
         _, queue, job_id = max(found)
-        return bound_to(self._task, TaskJob[R_co](queue, job_id))
+        return bound_to(self._task, TaskJob(queue, job_id))
 
     def signal(
         self, name: str, value: Any = True, *, keep_seconds: float | None = None, request_id: str | None = None
