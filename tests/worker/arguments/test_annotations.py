@@ -430,12 +430,14 @@ def test_frameworks_can_read_the_signature_of_each_public_name(module):
 
 @needs_3_15
 @pytest.mark.quick
-def test_the_recorder_works_if_all_imports_are_lazy():
+def test_the_recorder_works_beside_django_if_all_imports_are_lazy():
     program = """
+import importlib
 import raftq
 from decimal import Decimal
 from raftq.testing import Recorder
 
+importlib.import_module("django.db.backends.signals")
 worker = raftq.Worker()
 
 @worker.handler("orders")
@@ -447,4 +449,5 @@ with Recorder() as recorder:
     recorder.work(worker)
 """
     variables = os.environ | {"PYTHON_LAZY_IMPORTS": "all"}
-    assert subprocess.check_output([sys.executable, "-c", program], env=variables, text=True) == "Decimal('1.50')\n"
+    output = subprocess.check_output([sys.executable, "-c", program], env=variables, stderr=subprocess.STDOUT)
+    assert output == b"Decimal('1.50')\n"

@@ -6,6 +6,7 @@
 import os
 from collections.abc import Mapping, Sequence
 from functools import partial
+from importlib import import_module
 from pathlib import Path
 from typing import Any, NoReturn, Protocol
 
@@ -123,7 +124,7 @@ def _follow_or_log(project: Project | None, client: Any, submission: Submission,
     """A view may catch the error, and nobody would then learn that its job is missing."""
     try:
         return _follow(project, client, submission, transactions)
-    except imported("django.db.transaction").TransactionManagementError as refusal:
+    except import_module("django.db.transaction").TransactionManagementError as refusal:
         _log.error("nothing was sent to %s: %s", submission.queue, str(refusal))
         raise
 
@@ -179,7 +180,7 @@ def refusal(problem: str, connection: Any) -> Exception:
     if not connection.in_atomic_block or not connection.commit_on_exit:  # Django has no `on_commit` without autocommit
         later = f"with outbox=False after transaction.commit({using})"
 
-    error: Exception = imported("django.db.transaction").TransactionManagementError(
+    error: Exception = import_module("django.db.transaction").TransactionManagementError(
         f"the call cannot wait for the commit: {problem}. You can also enqueue it {later}. To send it at once, even if "
         "a rollback follows, pass outbox=False to task.using(), to @worker.handler() or to Worker()"
     )

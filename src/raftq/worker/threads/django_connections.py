@@ -13,6 +13,7 @@ from concurrent.futures import thread as executors
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
+from importlib import import_module
 from typing import Any, cast
 from weakref import ref
 
@@ -79,7 +80,8 @@ def track() -> None:
     try:
         signals.connection_created.connect(_on_connection_created)
         _guard_this_thread()
-        shared_thread = imported("asgiref.sync").SyncToAsync.single_thread_executor
+        sync = import_module("asgiref.sync")  # Django's own import of it may be lazy
+        shared_thread = sync.SyncToAsync.single_thread_executor
         if shared_thread._threads:
             shared_thread.submit(_guard_this_thread)
     except Exception as error:
