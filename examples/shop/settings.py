@@ -23,16 +23,19 @@ def database() -> dict[str, object]:
 
 SECRET_KEY = os.environ.get("DJANGO_SECRET_KEY", "of an example")
 DEBUG = True
-INSTALLED_APPS = ["django_tasks", "raftq.django", "examples.shop"]
+INSTALLED_APPS = ["raftq.django", "examples.shop"]
 RAFTQ_WORKER = "examples.shop.worker.worker"
 TASKS = {"default": {"BACKEND": "raftq.django.RaftqBackend"}}
 ROOT_URLCONF = "examples.shop.urls"
 DATABASES = {"default": database()}
-DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 TIME_ZONE = "UTC"
 USE_TZ = True
 MEDIA_URL = "files/"
 MEDIA_ROOT = FILES / "media"
-EMAIL_BACKEND = "django.core.mail.backends.filebased.EmailBackend"
-EMAIL_FILE_PATH = FILES / "mails"
+MAILERS = {
+    "default": {
+        "BACKEND": "django.core.mail.backends.filebased.EmailBackend",
+        "OPTIONS": {"file_path": FILES / "mails"},
+    }
+}
 PARTNER_URL = os.environ.get("PARTNER_URL", "http://127.0.0.1:8090")

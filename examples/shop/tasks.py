@@ -7,7 +7,7 @@ from uuid import uuid4
 from django.core.files.base import ContentFile
 from django.core.files.storage import default_storage
 from django.core.mail import EmailMessage
-from django_tasks import task  # with Django 6: from django.tasks import task
+from django.tasks import task
 
 from examples.shop.models import Order
 

@@ -6,10 +6,10 @@ from django.db import transaction
 from django.forms import FileField, Form, modelform_factory
 from django.http import Http404, HttpRequest, JsonResponse
 from django.shortcuts import get_object_or_404
+from django.tasks import TaskResultStatus
+from django.tasks.exceptions import TaskResultDoesNotExist
 from django.urls import reverse
 from django.views.decorators.http import require_http_methods, require_POST
-from django_tasks import TaskResultStatus
-from django_tasks.exceptions import TaskResultDoesNotExist
 
 from examples.shop.models import Order
 from examples.shop.tasks import report

@@ -51,7 +51,7 @@ settings.configure(
     TASKS={"default": {"BACKEND": "raftq.django.RaftqBackend"}},
 )
 django.setup()
-from raftq.django.tasks_api import task
+from django.tasks import task
 
 @task
 def work(body):

@@ -220,7 +220,7 @@ class Router:
 
 
 settings.configure(
-    INSTALLED_APPS=["raftq.django", *["django_tasks"] * (django.VERSION < (6, 0))],
+    INSTALLED_APPS=["raftq.django"],
     DATABASES={"default": server, "replica": server | {"NAME": "template1"}},
     DATABASE_ROUTERS=[Router()],
     TASKS={"default": {"BACKEND": "raftq.django.RaftqBackend"}},
@@ -265,7 +265,7 @@ def test_both_relays_send_both_kinds_of_rows_of_django_unchanged(
     environ |= {"SERVER": django_database(url), "VALUES": json.dumps(values)}
     environ["PYTHONPATH"] += os.pathsep + str(tmp_path)
     (tmp_path / "project.py").write_text(PROJECT + BOTH_KINDS)
-    (tmp_path / "shop.py").write_text("from raftq.django.tasks_api import task\n@task\ndef note(value): ...")
+    (tmp_path / "shop.py").write_text("from django.tasks import task\n@task\ndef note(value): ...")
     done(start("project"))
     assert bodies(client) == ["message"]
     new_relay(url).send_waiting()
@@ -296,7 +296,7 @@ def test_a_task_stays_held_if_the_commit_of_another_database_rolls_back_after_a_
     environ |= {"SERVER": django_database(url)}
     environ["PYTHONPATH"] += os.pathsep + str(tmp_path)
     (tmp_path / "project.py").write_text(PROJECT + ABORTED)
-    (tmp_path / "shop.py").write_text("from raftq.django.tasks_api import task\n@task\ndef note(value): ...")
+    (tmp_path / "shop.py").write_text("from django.tasks import task\n@task\ndef note(value): ...")
     done(start("project"))
     new_relay(url).send_waiting()
     assert [message.body["args"] for message in client.queue("default").peek().messages] == [["recovered"]]
@@ -566,7 +566,7 @@ def test_a_task_with_an_infinite_time_stops_no_other(client, url, environ, start
     environ |= {"SERVER": django_database(url)}
     environ["PYTHONPATH"] += os.pathsep + str(tmp_path)
     (tmp_path / "project.py").write_text(PROJECT + INFINITE_TASK)
-    (tmp_path / "shop.py").write_text("from raftq.django.tasks_api import task\n@task\ndef note(value): ...")
+    (tmp_path / "shop.py").write_text("from django.tasks import task\n@task\ndef note(value): ...")
     done(start("project"))
     assert [message.body["args"] for message in client.queue("default").peek().messages] == [["infinite"], ["next"]]
 

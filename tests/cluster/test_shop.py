@@ -321,7 +321,7 @@ def test_tasks_run_after_the_database_was_down_and_the_log_stays_short(
         database.start()
         wait_until(lambda: mails.stats()["totals"]["acked"] == len(orders), 300, "all to be done")
     assert thanked(environ) == set(orders)
-    lines = [line for line in log.read_text().splitlines() if " INFO django_tasks [" not in line]
+    lines = [line for line in log.read_text().splitlines() if " INFO django.tasks [" not in line]
     assert len(lines) < len(orders)
 
 

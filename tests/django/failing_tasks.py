@@ -5,9 +5,10 @@ import threading
 import time
 from decimal import InvalidOperation
 
+from django.tasks import task
+
 from raftq import Client, current_delivery
 from raftq.django import task_options
-from raftq.django.tasks_api import task
 
 #: Ends the tasks that block.
 released = threading.Event()
@@ -53,12 +54,6 @@ def is_cancelled(context, blocks):
         raise LookupError
     while not current_delivery().lost:
         time.sleep(0.01)
-
-
-@task(takes_context=True)
-def sets_metadata(context):
-    context.metadata["rows"] = 3
-    context.save_metadata()
 
 
 @task

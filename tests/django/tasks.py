@@ -4,10 +4,10 @@ import threading
 from typing import Any
 
 from django.db import connections
+from django.tasks import TaskContext, task
 
 from raftq import PauseQueue, Rejected
 from raftq.django import task_options
-from raftq.django.tasks_api import TaskContext, task
 
 #: The work that was done, in this order.
 done: list[Any] = []

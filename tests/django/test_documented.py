@@ -7,7 +7,6 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-import django
 import pytest
 
 from raftq import Client
@@ -41,9 +40,6 @@ class Project:
 @pytest.fixture
 def project(raftq_server: Server, tmp_path: Path) -> Iterator[Project]:
     settings, tasks, *_ = BLOCKS
-    if django.VERSION < (6, 0):
-        settings += 'INSTALLED_APPS += ["django_tasks"]\n'
-        tasks = tasks.replace("from django.tasks", "from django_tasks")
     project = Project(tmp_path, raftq_server.url)
     project.run("django-admin startproject mysite .")
     with (tmp_path / "mysite" / "settings.py").open("a") as file:
@@ -127,9 +123,8 @@ def test_one_setting_runs_the_tasks_of_all_apps_and_views_also_in_processes(raft
     settings, jobs, tasks, view, commands, lookup = WORKER_BLOCKS
     project = Project(tmp_path, raftq_server.url)
     project.run("django-admin startproject mysite . && mkdir accounts")
-    without_backport = "import sys\nsys.modules['django_tasks'] = None"
     files = {
-        "mysite/settings.py": f"{settings}INSTALLED_APPS += ['accounts']\n{without_backport}",
+        "mysite/settings.py": f"{settings}INSTALLED_APPS += ['accounts']",
         "mysite/jobs.py": jobs,
         "mysite/urls.py": "from mysite.jobs import worker\n@worker.task\ndef of_view(): print('of a view')",
         "accounts/tasks.py": tasks,

@@ -6,13 +6,13 @@ import threading
 from decimal import InvalidOperation
 
 import pytest
-from django.db import transaction
+from django.tasks import TaskResultStatus
+from django.tasks.signals import task_finished, task_started
 
 import raftq.django
 from raftq import Rejected
 from raftq.django.task_run import run_task_once
 from raftq.django.task_worker import TaskWorker
-from raftq.django.tasks_api import HAS_METADATA, SUCCESSFUL, task_finished, task_started
 from raftq.requests import DIED_ALONE
 from raftq.worker.processes.messages import JobCrashed
 from tests.django import failing_tasks as tasks
@@ -106,7 +106,7 @@ def test_a_successful_retry_keeps_the_start_of_the_first_attempt(run):
     result = fail.enqueue(1)
     run("default")
     result.refresh()
-    assert result.status == SUCCESSFUL
+    assert result.status == TaskResultStatus.SUCCESSFUL
     assert result.started_at < result.last_attempted_at
 
 
@@ -195,19 +195,16 @@ def test_a_task_that_is_removed_while_it_waits_fails(client, run, reason):
     assert (result.errors[0].exception_class, result.errors[0].traceback) == (Exception, reason)
 
 
-@pytest.mark.skipif(not HAS_METADATA, reason="needs django-tasks 0.11")
-def test_a_result_has_its_metadata(run):
-    result = tasks.sets_metadata.enqueue()
-    run("default")
-    result.refresh()
-    assert result.metadata == {"rows": 3}
+def test_a_result_that_was_stored_with_the_metadata_of_django_tasks_is_read(client):
+    job = {"task": note.module_path, "args": ["a"]}
+    times = dict.fromkeys(["enqueued_at", "started_at"], "2026-01-01T00:00:00Z")
+    sent = client.queue("default").enqueue(job)
+    client.change_queue("default", {"result_seconds": 60})
+    with client.queue("default").consume() as consumer:
+        next(consumer).ack(result={"job": job, "value": 7, "worker_ids": ["a:1"], "metadata": {"rows": 3}, **times})
 
-
-@pytest.mark.skipif(not hasattr(note, "enqueue_on_commit"), reason="needs django-tasks 0.9")
-def test_enqueue_on_commit_without_the_outbox_warns(client, monkeypatch):
-    monkeypatch.setattr("django.apps.apps.is_installed", lambda _: False)
-    with transaction.atomic(), pytest.warns(RuntimeWarning, match="INSTALLED_APPS"):
-        note.enqueue("a")
+    result = note.get_result(f"default:{sent.id}")
+    assert (result.return_value, result.args) == (7, ["a"])
 
 
 @pytest.mark.parametrize("package", ["raftq.client.worker", "raftq.worker"])

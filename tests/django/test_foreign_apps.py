@@ -75,14 +75,13 @@ def test_a_string_instead_of_a_list_of_apps_is_refused(load):
 @pytest.mark.parametrize(
     "value",
     [
-        {"default": {"BACKEND": "django_tasks.backends.immediate.ImmediateBackend"}},
+        {"default": {"BACKEND": "django.tasks.backends.immediate.ImmediateBackend"}},
         {"default": {"BACKEND": f"{__name__}.Foreign"}},
         {"cleanup": "daily"},
         ["cleanup"],
     ],
 )
-def test_other_backends_need_no_tasks_api_that_raftq_supports(monkeypatch, value):
-    monkeypatch.setitem(sys.modules, "raftq.django.tasks_api", None)
+def test_other_backends_do_not_import_the_backend_of_raftq(monkeypatch, value):
     monkeypatch.setitem(sys.modules, "raftq.django.backend", None)
     monkeypatch.setattr(settings, "TASKS", value)
     assert project.backend_relay_problem() is None

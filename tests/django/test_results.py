@@ -4,12 +4,13 @@ import asyncio
 
 import pytest
 from django.db import transaction
+from django.tasks import Task, TaskResultStatus
+from django.tasks.exceptions import TaskResultDoesNotExist
 
 from raftq import Client
 from raftq.django import task_options
 from raftq.django.backend import RaftqBackend
 from raftq.django.jobs import failure_reason, task_error
-from raftq.django.tasks_api import SUCCESSFUL, Task, TaskResultDoesNotExist
 from tests.django.conftest import Run
 from tests.django.tasks import fail, measure, note, reject
 
@@ -19,7 +20,7 @@ def test_a_result_has_what_the_task_returned(run: Run) -> None:
     assert (result.status, result.attempts) == ("READY", 0)
     run()
     result.refresh()
-    assert (result.status, result.return_value, result.attempts) == (SUCCESSFUL, {"a": [1, None]}, 1)
+    assert (result.status, result.return_value, result.attempts) == (TaskResultStatus.SUCCESSFUL, {"a": [1, None]}, 1)
     found = note.get_result(result.id)
     assert (found.args, found.kwargs, found.task.priority) == ([{"a": [1, None]}], {"times": 2}, 7)
     assert asyncio.run(note.aget_result(result.id)).return_value == {"a": [1, None]}
@@ -57,7 +58,7 @@ def test_a_failed_task_has_its_error(run: Run) -> None:
     assert "tasks.py:" in error.traceback
 
 
-@pytest.mark.parametrize(("task", "status"), [(note, SUCCESSFUL), (reject, "FAILED")])
+@pytest.mark.parametrize(("task", "status"), [(note, TaskResultStatus.SUCCESSFUL), (reject, "FAILED")])
 def test_the_result_of_a_task_from_the_outbox_keeps_its_id(run: Run, task: Task, status: str) -> None:
     with transaction.atomic():
         result = task.enqueue(*["a"] * (task is note))

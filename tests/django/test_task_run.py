@@ -5,11 +5,11 @@ from types import SimpleNamespace
 
 import pytest
 from django.dispatch import Signal
+from django.tasks import task, task_backends
 
 from raftq.django import task_run
 from raftq.django.jobs import Job
 from raftq.django.options import get_task_options
-from raftq.django.tasks_api import task, task_backends
 from raftq.worker.delivery import Rejected
 from raftq.worker.job_state import JobState
 

@@ -11,6 +11,9 @@ from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import transaction
+from django.tasks import Task, TaskResult, TaskResultStatus
+from django.tasks.exceptions import TaskResultDoesNotExist
+from django.tasks.signals import task_finished
 from django.test import override_settings
 from django.utils import timezone
 
@@ -19,7 +22,6 @@ from raftq import Client, Rejected
 from raftq.django import task_options
 from raftq.django.backend import RaftqBackend
 from raftq.django.task_worker import TaskWorker
-from raftq.django.tasks_api import SUCCESSFUL, Task, TaskResult, TaskResultDoesNotExist, task_finished
 from raftq.testing import Server
 from tests.django.conftest import Run
 from tests.django.tasks import (
@@ -93,7 +95,7 @@ def test_a_failed_task_runs_again_and_knows_its_attempt(run: Run, finished: list
     result = fail.enqueue(1)
     run()
     assert done == [(1, result.id), (2, result.id)]
-    assert [(found.status, found.attempts) for found in finished] == [(SUCCESSFUL, 2)]
+    assert [(found.status, found.attempts) for found in finished] == [(TaskResultStatus.SUCCESSFUL, 2)]
 
 
 def test_a_task_that_fails_too_often_becomes_a_dead_letter(
@@ -116,7 +118,7 @@ def test_a_task_may_have_its_own_retries(run: Run, finished: list[TaskResult]) -
     fail_thrice.enqueue()
     run()
     assert done == [*["failed"] * 3, "succeeded"]
-    assert [(found.status, found.attempts) for found in finished] == [(SUCCESSFUL, 4)]
+    assert [(found.status, found.attempts) for found in finished] == [(TaskResultStatus.SUCCESSFUL, 4)]
 
 
 def test_a_queue_gets_enough_failures_for_a_task(client: Client, run: Run) -> None:
@@ -160,14 +162,14 @@ def test_each_task_has_its_own_circuit_breaker(
             note.enqueue("another task succeeds")
         run()
     statuses = {found.args[0]: found.status for found in finished if found.task.name == task.name}
-    assert statuses == dict(enumerate(["FAILED"] * 5 + [SUCCESSFUL] * 3))
+    assert statuses == dict(enumerate(["FAILED"] * 5 + [TaskResultStatus.SUCCESSFUL] * 3))
     assert (len(finished), done.count("down")) == (16, 8)
 
 
 def test_a_task_that_pauses_its_queue_uses_up_no_attempt(run: Run, finished: list[TaskResult]) -> None:
     throttled.enqueue()
     run()
-    assert (done, [found.status for found in finished]) == (["throttled"] * 3, [SUCCESSFUL])
+    assert (done, [found.status for found in finished]) == (["throttled"] * 3, [TaskResultStatus.SUCCESSFUL])
 
 
 def test_a_wrong_circuit_breaker_is_refused() -> None:

@@ -35,15 +35,16 @@ def note(): ...
 
 
 def store(using="default"):
-    from raftq.django.tasks_api import task
+    from django.tasks import task
 
     with transaction.atomic(using):
         return task(note).enqueue()
 
 
 def outboxes():
+    from django.tasks import task
+
     from raftq.django.relay import worker_outboxes
-    from raftq.django.tasks_api import task
 
     backends = [task(note).get_backend()]
     return worker_outboxes(backends, backends)
@@ -216,7 +217,7 @@ def main(function, given):
     pymysql.version_info = (2, 2, 7, "final", 0)  # Django asks for a version of mysqlclient
     pymysql.install_as_MySQLdb()
     watchdog.TIMEOUT_SECONDS = (120, 120)
-    apps = ["raftq.django", *["django_tasks"] * (django.VERSION < (6, 0)), *given.pop("APPS", ())]
+    apps = ["raftq.django", *given.pop("APPS", ())]
     settings.configure(INSTALLED_APPS=apps, TASKS={"default": {"BACKEND": "raftq.django.RaftqBackend"}}, **given)
     django.setup()
     alias = list(settings.DATABASES)[-1]

@@ -12,7 +12,7 @@ from tests.pairs.program import HANDLER, Program
 
 def set_up(database: str) -> None:
     settings.configure(
-        INSTALLED_APPS=["raftq.django", *(["django_tasks"] if django.VERSION < (6, 0) else [])],
+        INSTALLED_APPS=["raftq.django"],
         DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": database}},
         TASKS={"default": {"BACKEND": "raftq.django.RaftqBackend"}},
         USE_TZ=True,

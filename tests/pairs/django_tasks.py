@@ -1,13 +1,8 @@
 """The tasks of the Django project. They do what the handler `job` does."""
 
-import django
+from django.tasks import task
 
 from tests.pairs.program import Program
-
-if django.VERSION < (6, 0):
-    from django_tasks import task
-else:
-    from django.tasks import task
 
 #: Set by `django_project.use`.
 program: Program | None = None

@@ -31,6 +31,11 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
     folder = tmp_path_factory.mktemp("manual")
     subprocess.run(["tar", "-xf", "-", "-C", folder], input=archive.stdout, check=True)
+
+    # The upgrade notes have these steps from django-tasks to Django's own tasks.
+    for file in folder.glob("examples/shop/*.py"):
+        text = file.read_text(encoding="utf-8").replace('"django_tasks", ', "")
+        file.write_text(text.replace("from django_tasks", "from django.tasks"), encoding="utf-8")
     return folder
 
 

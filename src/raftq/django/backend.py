@@ -1,7 +1,6 @@
 """`RaftqBackend`: enqueues the tasks of a Django project."""
 
 import os
-import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
@@ -12,26 +11,21 @@ import msgspec
 from asgiref.sync import sync_to_async
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connection, connections
+from django.db import connections
+from django.tasks import Task, TaskResult
+from django.tasks.exceptions import TaskResultDoesNotExist
+from django.tasks.signals import task_enqueued
 from django.utils import timezone
 
 from raftq.client.client import AsyncClient
 from raftq.client.connection import environment
 from raftq.client.connection.request_retries import Patience
 from raftq.client.errors import NotFound
-from raftq.client.log import Log
 from raftq.client.models import EnqueuedMessage
 from raftq.client.sync import Client
+from raftq.django.backend_base import BaseTaskBackend
 from raftq.django.jobs import Job, new_result, result_from_message, update_result
 from raftq.django.options import RaftqTask
-from raftq.django.tasks_api import (
-    HAS_METADATA,
-    BaseTaskBackend,
-    Task,
-    TaskResult,
-    TaskResultDoesNotExist,
-    task_enqueued,
-)
 from raftq.outbox.task_rows import Destination, RelayInstructions
 from raftq.requests import DELAY_SECONDS_MAX
 from raftq.worker.options import HandlerOptions
@@ -179,17 +173,6 @@ class RaftqBackend(BaseTaskBackend):
             from raftq.django import outbox  # its model can be imported only if the app is installed
 
             result_id = outbox.put(self.alias, self.settings.instructions(), task.queue_name, job)
-        elif (
-            hasattr(self, "enqueue_on_commit")
-            and connection.in_atomic_block
-            and self._get_enqueue_on_commit_for_task(task)
-        ):
-            warnings.warn(  # only django-tasks 0.9 has this option
-                'the task is sent before its transaction commits: enqueue_on_commit needs "raftq.django" in '
-                "INSTALLED_APPS",
-                RuntimeWarning,
-                stacklevel=4,
-            )
         return result, job, result_id
 
     def _announce(self, result: TaskResult, result_id: str) -> TaskResult:
@@ -225,11 +208,6 @@ class RaftqBackend(BaseTaskBackend):
         # This imports the task's module, which may use the database.
         convert = sync_to_async(result_from_message)
         return await convert(found, result_id=result_id, queue=location[0], backend=self.alias)
-
-    if HAS_METADATA:
-
-        def save_metadata(self, _result_id: str, _metadata: dict[str, Any]) -> None:
-            Log("raftq.worker").warning("save_metadata has no effect: raftq stores metadata when the task succeeds")
 
     def _locate(self, result_id: str) -> tuple[str, str] | TaskResult:
         """Return the queue and the id of the task's message, or the task's result if it is still in the outbox."""

@@ -14,6 +14,9 @@ from uuid import UUID
 
 import msgspec
 from django.conf import settings
+from django.tasks import Task, TaskResult, TaskResultStatus
+from django.tasks.base import TaskError
+from django.tasks.exceptions import TaskResultDoesNotExist
 from django.utils.module_loading import import_string
 from msgspec import structs
 
@@ -25,15 +28,6 @@ from raftq.client.models import NewMessage
 from raftq.common.url_secrets import without_secrets
 from raftq.django.attempts import UNKNOWN_WORKER, Attempts
 from raftq.django.removed_task import removed_task, unimportable_task
-from raftq.django.tasks_api import (
-    HAS_METADATA,
-    SUCCESSFUL,
-    Task,
-    TaskError,
-    TaskResult,
-    TaskResultDoesNotExist,
-    TaskResultStatus,
-)
 from raftq.outbox import task_rows
 from raftq.requests import DIED_ALONE, RESULT_BYTES_MAX
 from raftq.worker.delivery import Rejected
@@ -88,6 +82,7 @@ class Done(msgspec.Struct, omit_defaults=True, kw_only=True):
     """The result that is stored with the ack of a successful task.
 
     It includes the `Job` (task name and arguments), because the queue discards the message body at the ack.
+    Unknown fields must stay allowed: results that were stored through django-tasks may have `metadata`.
     """
 
     job: Job
@@ -97,15 +92,12 @@ class Done(msgspec.Struct, omit_defaults=True, kw_only=True):
     worker_ids: list[str]
     #: None if it equals `started_at`.
     last_attempted_at: datetime | None = None
-    metadata: dict[str, Any] = {}
 
 
 def new_result(task: Task, args: Any, kwargs: Any, **fields: Any) -> TaskResult:
     """Return a `TaskResult` with these fields. Raises TypeError for arguments that are not JSON."""
     missing = {"id": "", "status": TaskResultStatus.READY, "errors": [], "worker_ids": []}
     missing |= dict.fromkeys(["enqueued_at", "started_at", "last_attempted_at", "finished_at"])
-    if HAS_METADATA:
-        missing["metadata"] = {}
     return TaskResult(task=task, backend=task.backend, args=args, kwargs=kwargs, **(missing | fields))
 
 
@@ -151,12 +143,11 @@ def result_from_message(state: models.Job, *, result_id: str, queue: str, backen
 
 def _succeeded_fields(done: Done) -> tuple[Job, dict[str, Any]]:
     return done.job, {
-        "status": SUCCESSFUL,
+        "status": TaskResultStatus.SUCCESSFUL,
         "enqueued_at": done.enqueued_at,
         "started_at": done.started_at,
         "last_attempted_at": done.last_attempted_at or done.started_at,
         "worker_ids": done.worker_ids,
-        **({"metadata": done.metadata} if HAS_METADATA else {}),
         "_return_value": done.value,
     }
 
@@ -215,7 +206,6 @@ def build_done(job: Job, value: Any, result: TaskResult) -> Done:
         started_at=result.started_at,
         worker_ids=result.worker_ids,
         last_attempted_at=None if result.last_attempted_at == result.started_at else result.last_attempted_at,
-        metadata=result.metadata if HAS_METADATA else {},
     )
     try:
         encode_limited(complete, RESULT_BYTES_MAX)

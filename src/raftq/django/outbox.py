@@ -12,6 +12,9 @@ import msgspec
 from django.conf import settings
 from django.core.exceptions import ValidationError
 from django.db import DatabaseError, connections, router, transaction
+from django.tasks import TaskResult, TaskResultStatus
+from django.tasks.base import TaskError
+from django.tasks.exceptions import TaskResultDoesNotExist
 
 from raftq.client.connection.request_ids import unique_id
 from raftq.client.encoding import tracing
@@ -19,7 +22,6 @@ from raftq.client.values.writing import encode_hook
 from raftq.django.commit_callbacks import after_commit
 from raftq.django.jobs import Job, new_result
 from raftq.django.models import OutboxTask
-from raftq.django.tasks_api import TaskError, TaskResult, TaskResultDoesNotExist, TaskResultStatus
 from raftq.django.transactions import warn_if_row_begins_transaction
 from raftq.outbox import task_rows
 from raftq.outbox.schema import DJANGO_TABLE_ADVICE, is_table_missing

@@ -2,7 +2,7 @@
 
 from functools import update_wrapper
 
-from raftq.django.tasks_api import Task, task, task_backends
+from django.tasks import Task, task, task_backends
 
 
 def removed() -> None:

@@ -2,7 +2,6 @@
 
 from typing import Any
 
-import django
 from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
@@ -12,11 +11,10 @@ from raftq.django import project
 
 def check_sqlite(**_: Any) -> list[checks.CheckMessage]:
     """Warn of deferred SQLite transactions: one that reads and then writes fails at once if a task is writing."""
-    upgrade = "Upgrade to Django 5.1 or later. " if django.VERSION < (5, 1) else ""
     return [
         checks.Warning(
             f'Web requests can fail with "database is locked" while a worker writes to the SQLite database {alias!r}.',
-            hint=f"{upgrade}Add 'transaction_mode': 'IMMEDIATE' to DATABASES[{alias!r}]['OPTIONS'].",
+            hint=f"Add 'transaction_mode': 'IMMEDIATE' to DATABASES[{alias!r}]['OPTIONS'].",
             id="raftq.W001",
         )
         for alias, database in settings.DATABASES.items()

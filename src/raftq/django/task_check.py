@@ -5,13 +5,14 @@ from contextlib import suppress
 from importlib import import_module
 from types import ModuleType
 
+from django.tasks import Task
+
 from raftq.cli.check.decorators import Layer, layers
 from raftq.cli.check.report import Problem
 from raftq.client.errors import one_line
 from raftq.client.values.error_texts import safe_name
 from raftq.django.jobs import Job
 from raftq.django.task_modules import apps_with_tasks
-from raftq.django.tasks_api import Task
 from raftq.worker.delivery import Rejected
 
 

@@ -3,7 +3,10 @@
 from contextvars import ContextVar
 from typing import Any
 
+from django.tasks import Task, TaskContext, TaskResult, TaskResultStatus
+from django.tasks.signals import task_finished, task_started
 from django.utils import timezone
+from django.utils.json import normalize_json
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.log import Log
@@ -21,16 +24,6 @@ from raftq.django.jobs import (
     update_result,
 )
 from raftq.django.options import get_task_options
-from raftq.django.tasks_api import (
-    SUCCESSFUL,
-    Task,
-    TaskContext,
-    TaskResult,
-    TaskResultStatus,
-    normalize_json,
-    task_finished,
-    task_started,
-)
 from raftq.worker.delivery import HandlerDelivery, Rejected
 from raftq.worker.failures.circuit_breaker import LastAttemptFailed
 from raftq.worker.failures.decision import decide
@@ -78,7 +71,7 @@ def run_task_once(backend: RaftqBackend, queue: str, delivery: HandlerDelivery, 
         raise rejected from error
     # A task that has learned of its cancellation is not acked, and the worker sends its signal.
     if not delivery.is_lease_lost and _is_first(Outcome(stored)):
-        _finish(backend, result, status=SUCCESSFUL, _return_value=value)
+        _finish(backend, result, status=TaskResultStatus.SUCCESSFUL, _return_value=value)
     return stored
 
 

@@ -8,6 +8,7 @@ from typing import Any, cast
 
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
+from django.tasks import task_backends
 
 from raftq.cli.check.report import Problem
 from raftq.client.client import AsyncClient
@@ -21,7 +22,6 @@ from raftq.django.jobs import Job
 from raftq.django.task_check import TaskCheck
 from raftq.django.task_handler import TaskHandler
 from raftq.django.task_run import run_task_once
-from raftq.django.tasks_api import task_backends
 from raftq.outbox import metrics
 from raftq.outbox.relay_thread import CLIENT_TIMEOUTS, Relay, stop_relays
 from raftq.worker.declaring.bindings import QueueBinding

@@ -137,8 +137,6 @@ def test_committed_calls_run_once_others_never_and_jobs_outlast_dropped_connecti
     combination, raftq_server, tmp_path, request
 ):
     conditions = dict(zip(CONDITIONS, combination, strict=True))
-    if "pool" in combination and django.VERSION < (5, 1):  # it has no pool
-        conditions["database"] = "persistent"
     postgres = None if "sqlite" in combination else new_postgres_database(request.getfixturevalue("postgres_url"))
     environment = os.environ | {
         "RAFTQ_URL": raftq_server.url,

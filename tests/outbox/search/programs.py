@@ -24,7 +24,7 @@ def set_up_django(database):
         databases["reports"] = {"ENGINE": "django.db.backends.postgresql", "NAME": "r", "HOST": SCENARIO["hanging"]}
     backend = {"BACKEND": "raftq.django.RaftqBackend", "QUEUES": ["default", "tasks-a", "tasks-b"]}
     settings.configure(
-        INSTALLED_APPS=["raftq.django", *["django_tasks"] * (django.VERSION < (6, 0))],
+        INSTALLED_APPS=["raftq.django"],
         DATABASES=databases,
         USE_TZ=SCENARIO["USE_TZ"],
         TIME_ZONE=SCENARIO["TIME_ZONE"],
@@ -49,9 +49,9 @@ def run_application():
     set_up_django(SCENARIO["direct"])
     from django.core.management import call_command
     from django.db import connection, transaction
+    from django.tasks import task
 
     from raftq import outbox
-    from raftq.django.tasks_api import task
 
     noting = task(note)
 

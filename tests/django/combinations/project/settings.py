@@ -5,8 +5,6 @@ import os
 import sys
 from pathlib import Path
 
-import django
-
 COMBINATION = json.loads(os.environ["COMBINATION"])
 FOLDER = Path(COMBINATION["folder"])
 
@@ -15,7 +13,7 @@ def sqlite(name):
     return {
         "ENGINE": "django.db.backends.sqlite3",
         "NAME": FOLDER / name,
-        "OPTIONS": {"timeout": 60} | ({"transaction_mode": "IMMEDIATE"} if django.VERSION >= (5, 1) else {}),
+        "OPTIONS": {"timeout": 60, "transaction_mode": "IMMEDIATE"},
         "TEST": {"NAME": FOLDER / f"test-{name}"},
     }
 

@@ -6,5 +6,5 @@ from shop.callers import call
 
 class Command(BaseCommand):
     def handle(self, **_):
-        connections.close_all()  # Django 6 connects for its checks, which without autocommit counts as a transaction
+        connections.close_all()  # Django connects for its checks, which without autocommit counts as a transaction
         call(settings.COMBINATION["caller"])
