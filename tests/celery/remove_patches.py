@@ -1,6 +1,6 @@
 """Removes each patch and each matched frame of `raftq.celery.patches` in turn, and expects a test to fail.
 
-`make test SUITE=patches` runs this with three versions of Celery. Each entry is tried with one version that needs it.
+`make test SUITE=patches` runs this.
 """
 
 import os
@@ -8,7 +8,6 @@ import re
 import sys
 from importlib import import_module
 
-import celery
 import pytest
 from _pytest.runner import runtestprotocol
 
@@ -30,7 +29,6 @@ TESTS = {
     "sent_successors.handle_error_state": "leaves_the_final_result",
     "unsent_tasks.handle_error_state": "[step-no route-late]",
     "unsent_tasks.handle_reject": "[retry-no route-late]",
-    "unsent_tasks.report_internal_error": "[step-no route-late]",
     "unsent_tasks._call_task_errbacks": "an_unsent_error_callback_fails",
     "unsent_tasks.on_failure": "[step-no route-late]",
     "failed_tasks.on_failure": "a_reject_always_has_its_reason",
@@ -44,21 +42,12 @@ TESTS = {
     "failed_tasks.on_decode_error": "[on_decode_error]",
     "failed_tasks.create_task_handler": "of_the_wrong_shape",
     "remote_control.compatible_transports": "which_tasks_are_revoked",
-    "remote_control.info": "the_stats_of_a_worker",
-    "remote_control.filter_hidden_settings": "the_settings_that_inspect_shows",
+    "remote_control.filter_hidden_settings": "under_the_prefix_of_django",
     "frame.trace_task": "is_stored_once[step]",
     "frame._dispatch_callbacks_and_chain": "[step-no route-late]",
-    "frame.apply_async": "[step-no route-late]",
     "frame.cancel": "the_pool_solo_cannot_cancel",
     "frame.__init__": "of_the_wrong_shape",
     "frame.on_replace": "[replace-no route-late]",
-}
-#: The entries that Celery 5.7 does not need.
-NEEDED_BY = {
-    "unsent_tasks.report_internal_error": "5.6",
-    "remote_control.info": "5.6",
-    "remote_control.filter_hidden_settings": "5.6",
-    "frame.apply_async": "5.6.0",
 }
 
 
@@ -79,8 +68,7 @@ def remove(key):
             patch(name, hooks)
 
     installer._patch = patch_others
-    patches.SENDERS = tuple(frame for frame in patches.SENDERS if frame_key(frame) != key)
-    for name in ("TRACER", "REPLACER", "CANCELLER", "REQUEST_BUILDER"):
+    for name in ("TRACER", "SENDER", "REPLACER", "CANCELLER", "REQUEST_BUILDER"):
         if frame_key(getattr(patches, name)) == key:
             setattr(patches, name, ("removed", "removed"))
 
@@ -94,17 +82,15 @@ def passes(test, without=None):
 
 def pytest_runtestloop(session):
     import_module("raftq.celery.suspects")  # once, instead of in each fork
-    version = "5.6.0" if celery.__version__ == "5.6.0" else celery.__version__.rpartition(".")[0]
     keys = {patch_key(each.hooks, name) for each in patches.PROTECTIONS for name in each.patched}
     keys |= {frame_key(frame) for each in patches.PROTECTIONS for frame in each.frames}
     assert keys == TESTS.keys(), f"name a test for each entry of patches.py: {keys ^ TESTS.keys()}"
     for key, words in TESTS.items():
-        if NEEDED_BY.get(key, "5.7") == version:
-            test = next(item for item in session.items if words in item.name)
-            assert passes(test), f"{test.name} fails with all patches"
-            is_unnoticed = passes(test, without=key)
-            session.testsfailed += is_unnoticed
-            print(f"without {key}, {test.name} {'STILL PASSES' if is_unnoticed else 'fails'}", flush=True)
+        test = next(item for item in session.items if words in item.name)
+        assert passes(test), f"{test.name} fails with all patches"
+        is_unnoticed = passes(test, without=key)
+        session.testsfailed += is_unnoticed
+        print(f"without {key}, {test.name} {'STILL PASSES' if is_unnoticed else 'fails'}", flush=True)
     return True
 
 

@@ -6,7 +6,7 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 from billiard.einfo import ExceptionInfo
-from celery import Celery, Task
+from celery import Celery
 from celery.concurrency.base import BasePool
 from celery.exceptions import ImproperlyConfigured, Reject, WorkerLostError
 from celery.worker import state
@@ -15,8 +15,6 @@ from celery.worker.request import Request
 
 from raftq.celery import worker_hooks
 from tests.celery.helpers import receive
-
-needs_recovery = pytest.mark.skipif(not hasattr(Task, "retry_on_worker_lost"), reason="needs Celery 5.7")
 
 
 @pytest.fixture(autouse=True)
@@ -101,7 +99,6 @@ def test_an_expired_task_that_returns_is_a_dead_letter_again(site):
     assert ["expired: " in reason for reason in reasons(site)] == [True, True]
 
 
-@needs_recovery
 def test_a_task_that_is_retried_after_its_process_died_is_a_dead_letter_only_at_the_end(site):
     (task := define_task(site, retry_on_worker_lost=True, max_retries=1, default_retry_delay=0)).delay()
     for count in (0, 1):
@@ -110,7 +107,6 @@ def test_a_task_that_is_retried_after_its_process_died_is_a_dead_letter_only_at_
         assert len(reasons(site)) == count
 
 
-@needs_recovery
 def test_a_task_that_succeeded_before_its_process_died_is_acked(site):
     task = define_task(site)
     task.backend.mark_as_done(task.delay().id, 1)
@@ -119,7 +115,6 @@ def test_a_task_that_succeeded_before_its_process_died_is_acked(site):
     assert (reasons(site), site.tasks()) == ([], [])
 
 
-@needs_recovery
 def test_a_task_that_is_retried_after_its_process_died_is_acked_while_the_backend_is_down(site, monkeypatch):
     (task := define_task(site, retry_on_worker_lost=True)).delay()
     monkeypatch.setattr(task.backend, "store_result", Mock(side_effect=ConnectionError))

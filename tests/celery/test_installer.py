@@ -10,7 +10,7 @@ from celery.app import trace
 from raftq.celery import installer
 from raftq.celery.patches import PROTECTIONS, TRACER, Protection
 
-NAMES = sorted({name for each in PROTECTIONS for name in each.patched if installer._is_expected(name)})
+NAMES = sorted({name for each in PROTECTIONS for name in each.patched})
 
 
 @pytest.fixture
@@ -34,7 +34,7 @@ def test_a_missing_name_turns_off_exactly_the_protections_that_need_it(patched, 
     off = [each for each in PROTECTIONS if name in each.patched + (each.requires or each).patched]
     for protection, warning in zip(off, installer.install(PROTECTIONS), strict=True):
         assert (protection.promise in warning, name in warning) == (True, True)
-    assert patched == [other for each in PROTECTIONS if each not in off for other in each.patched if other in NAMES]
+    assert patched == [other for each in PROTECTIONS if each not in off for other in each.patched]
 
 
 @pytest.mark.parametrize(

@@ -55,13 +55,13 @@ def send():
 
 
 def test_a_producer_works_with_a_celery_that_lacks_a_patched_name_and_warns_once(site):
-    program = """import logging, sys, celery, celery.app.trace as trace
+    program = """import logging, sys, celery, celery.app.trace as trace, celery.backends.base
 logging.basicConfig(stream=sys.stdout)
 del trace.TraceInfo.handle_reject
 app = celery.Celery()
 for _ in range(2):
     with app.connection() as connection: app.send_task("job", connection=connection)
-assert not hasattr(trace.report_internal_error, "__wrapped__")"""
+assert not hasattr(celery.backends.base.Backend._call_task_errbacks, "__wrapped__")"""
     words = run(program, CELERY_BROKER_URL=site.url(), RAFTQ_CA=site.ca_file, DEFECTS_OF_RAFTQ="")
     assert " ".join(words).count('runs again, or fails visibly" is off') == 1
     assert site.tasks() == ["job", "job"]

@@ -11,7 +11,7 @@ from typing import Any
 
 import celery
 
-from raftq.celery.patches import ADDED_IN, Frame, Protection
+from raftq.celery.patches import Frame, Protection
 
 
 def install(protections: Sequence[Protection]) -> list[str]:
@@ -25,16 +25,14 @@ def install(protections: Sequence[Protection]) -> list[str]:
                 f"{', '.join(names)}: install a supported version of Celery (docs/integrations/celery.md)"
             )
         else:
-            for name in filter(_is_expected, protection.patched):
+            for name in protection.patched:
                 _patch(name, import_module(f"raftq.celery.{protection.hooks}"))
     return warnings
 
 
 def _missing(protection: Protection) -> list[str]:
-    names = filter(_is_expected, (*protection.patched, *protection.used))
-    frames = filter(_is_expected, protection.frames)
-    missing = [name for name in names if not _has_name(name)]
-    missing += [":".join(frame) for frame in frames if not _has_frame(frame)]
+    missing = [name for name in (*protection.patched, *protection.used) if not _has_name(name)]
+    missing += [":".join(frame) for frame in protection.frames if not _has_frame(frame)]
     if protection.requires:
         missing += _missing(protection.requires)
     try:
@@ -42,10 +40,6 @@ def _missing(protection: Protection) -> list[str]:
     except ImportError as error:
         missing.append(f"an import ({error})")
     return list(dict.fromkeys(missing))
-
-
-def _is_expected(name: str | Frame) -> bool:
-    return bool(celery.VERSION[:3] >= ADDED_IN.get(name, ()))
 
 
 def _has_name(name: str) -> bool:

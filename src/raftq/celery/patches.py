@@ -30,10 +30,8 @@ CANCELLER: Final = "celery.worker.request", "cancel"
 #: The module and the function that turn a message into a request.
 STRATEGY: Final = "celery.worker.strategy"
 REQUEST_BUILDER: Final = "celery.worker.request", "__init__"
-_DISPATCHER: Final = "celery.app.trace", "_dispatch_callbacks_and_chain"
-#: The functions with which Celery's tracer sends a task's callbacks and the next step of its chain.
-#: Early releases of 5.6 call `apply_async` directly.
-SENDERS: Final = (_DISPATCHER, ("celery.canvas", "apply_async"))
+#: The function with which Celery's tracer sends a task's callbacks and the next step of its chain.
+SENDER: Final = "celery.app.trace", "_dispatch_callbacks_and_chain"
 #: The pools that report no exception of the tracer.
 SILENT_POOLS: Final = ("celery.concurrency.thread", "celery.concurrency.gevent")
 
@@ -42,18 +40,11 @@ _CONSUMER: Final = "celery.worker.consumer:Consumer"
 _TRACE_INFO: Final = "celery.app.trace:TraceInfo"
 _REVOKES: Final = "celery.worker.state:revoked", "celery.worker.state:revoked_stamps"
 
-#: The first version of Celery that must have the name or the frame. Earlier versions do not need it.
-ADDED_IN: Final[dict[str | Frame, tuple[int, ...]]] = {
-    _DISPATCHER: (5, 6, 3),
-    f"{_REQUEST}._retry_worker_lost": (5, 7),
-    f"{_REQUEST}._success_was_stored": (5, 7),
-}
-
 _SENT_ONCE: Final = Protection(
     "a task that runs again does not send its retry or its next tasks twice",
     hooks="sent_successors",
     patched=("celery:Celery.send_task", "celery:chord.run", f"{_TRACE_INFO}.handle_error_state"),
-    frames=(TRACER, *SENDERS),
+    frames=(TRACER, SENDER),
     used=(f"{_TRACE_INFO}.handle_retry",),
 )
 
@@ -93,11 +84,10 @@ PROTECTIONS: Final = (
         patched=(
             f"{_TRACE_INFO}.handle_error_state",
             f"{_TRACE_INFO}.handle_reject",
-            "celery.app.trace:report_internal_error",
             "celery.backends.base:Backend._call_task_errbacks",
             f"{_REQUEST}.on_failure",
         ),
-        frames=(TRACER, REPLACER, *SENDERS),
+        frames=(TRACER, REPLACER, SENDER),
         used=(f"{_TRACE_INFO}.state", f"{_TRACE_INFO}.retval"),
         requires=_SENT_ONCE,
     ),
@@ -135,11 +125,6 @@ PROTECTIONS: Final = (
         "a new worker learns which tasks are revoked",
         hooks="remote_control",
         patched=("celery.worker.consumer:Mingle.compatible_transports",),
-    ),
-    Protection(
-        "`celery inspect stats` shows no token",
-        hooks="remote_control",
-        patched=("celery.worker.consumer:Connection.info",),
     ),
     Protection(
         "`celery inspect conf` and `celery inspect report` show no token",

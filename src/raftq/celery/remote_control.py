@@ -3,24 +3,14 @@
 import re
 from typing import Any
 
-from kombu.utils.url import maybe_sanitize_url
-
 
 def compatible_transports(celery_transports: set[str]) -> set[str]:
     """A new worker asks the others which tasks are revoked. Gossip stays off: each worker would read each heartbeat."""
     return {*celery_transports, "raftq"}
 
 
-def info(celery_info: Any, step: Any, consumer: Any) -> Any:
-    """`inspect stats` leaves out the password of the first broker URL, but shows the other URLs in full."""
-    stats = celery_info(step, consumer)
-    if isinstance(broker := stats["broker"], dict) and broker.get("alternates"):
-        broker["alternates"] = [maybe_sanitize_url(url) for url in broker["alternates"]]
-    return stats
-
-
 def filter_hidden_settings(celery_filter: Any, conf: Any) -> dict[str, Any]:
-    """`inspect conf` and `inspect report` hide the password in `broker_url`, but not in `broker_read_url`."""
+    """`inspect conf` and `report` hide the password in `broker_url`, but not in Django's `CELERY_BROKER_URL`."""
     return {name: _hide_tokens(value) for name, value in celery_filter(conf).items()}
 
 

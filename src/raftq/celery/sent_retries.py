@@ -61,7 +61,7 @@ def _retried(request: dict[str, Any], error: BaseException) -> tuple[bool, Any, 
 
 
 def retry_worker_lost(celery_retry: Any, request: Any, *args: Any, **options: Any) -> Any:
-    """Celery 5.7 can retry a task whose process has died. Its method raises only after it has sent the retry."""
+    """Celery can retry a task whose process has died. Its method raises only after it has sent the retry."""
     try:
         return celery_retry(request, *args, **options)
     except Exception:

@@ -1,7 +1,7 @@
 """Keeps a requeued task from sending a part of its next group or chord a second time.
 
-With Redis, Celery 5.6 counts the distinct results of a chord's header, so a repeated member starts the body early, with
-wrong results. With Celery's database backend, each repeated `celery.chord_unlock` runs the body once more.
+A repeated member runs twice. With Celery's database backend, each repeated `celery.chord_unlock` also runs the chord's
+body once more.
 
 What an attempt has sent is stored in the result backend, because the cluster may be unreachable. The record belongs to
 one message, so a redriven task, or a workflow that is sent again with the same ids, starts without it.
@@ -24,7 +24,7 @@ from celery.backends.base import DisabledBackend
 from raftq.celery.broker import CONNECTION_ERRORS, was_duplicate
 from raftq.celery.channel import FAILED_ATTEMPT
 from raftq.celery.envelope import DEDUP_ID
-from raftq.celery.patches import SENDERS, TRACER
+from raftq.celery.patches import SENDER, TRACER
 from raftq.celery.receiver import MESSAGE_ID
 from raftq.celery.task_requests import running_task
 
@@ -89,7 +89,7 @@ def send_task(
     if key in successors.earlier:
         return app.AsyncResult(options.get("task_id") or key)
     if app is successors.app:
-        options[FAILED_ATTEMPT] = {}  # Celery 5.7 copies the properties for each attempt to publish a successor
+        options[FAILED_ATTEMPT] = {}  # Celery copies the properties for each attempt to publish a successor
         if dedup_id := successors.dedup_id(options.get("task_id"), key):
             options[DEDUP_ID] = dedup_id
     was_duplicate.set(False)
@@ -113,7 +113,7 @@ def handle_error_state(celery_handle: Any, info: Any, task: Any, request: Any, *
 def _is_sent_by_tracer() -> bool:
     frames = traceback.walk_stack(inspect.currentframe())
     calls = ((frame.f_globals.get("__name__"), frame.f_code.co_name) for frame, _ in frames)
-    return next((callee in SENDERS for callee, caller in pairwise(calls) if caller == TRACER), False)
+    return next((callee == SENDER for callee, caller in pairwise(calls) if caller == TRACER), False)
 
 
 def run(celery_run: Any, signature: Any, /, header: Any, body: Any, *args: Any, **options: Any) -> Any:
