@@ -3,12 +3,13 @@
 import asyncio
 from contextlib import contextmanager
 from random import Random
+from unittest.mock import AsyncMock
 
 import pytest
 
 from raftq import Unavailable
+from raftq.client import internals
 from raftq.client.consuming import leases
-from raftq.queues import versions
 from tests.celery.receiver_helpers import LEASE_SECONDS, consuming, crash, refuse, send, tasks
 from tests.client.memory_node import MemoryNode
 from tests.worker.memory_worker import with_memory_node
@@ -158,9 +159,18 @@ async def test_a_prefetched_task_whose_worker_was_cut_off_from_a_working_cluster
     assert (celery.names, (await client.stats("jobs"))["totals"]["acked"]) == ("a", 1)
 
 
-@pytest.mark.parametrize("version", [versions.SINGLE_STARTS - 1])
+def refuse_extensions(client, monkeypatch):
+    def settle_others(delivery, verb, *options, settle=client.leases.settle):
+        if verb == "extend":
+            raise Unavailable("no leader")
+        return settle(delivery, verb, *options)
+
+    monkeypatch.setattr(client.leases, "settle", settle_others)
+
+
 @with_memory_node
-async def test_a_cluster_that_would_repeat_a_started_task_gets_its_ack_at_the_start(client, version):
+async def test_a_task_whose_start_cannot_be_recorded_is_acked(client, monkeypatch):
+    refuse_extensions(client, monkeypatch)
     await send(client, "ab")
     async with consuming(client) as celery:
         await report(celery, 0, "start")  # the pool `solo` sends its ack only after the task
@@ -169,10 +179,10 @@ async def test_a_cluster_that_would_repeat_a_started_task_gets_its_ack_at_the_st
         assert await tasks(client, "any") == {}
 
 
-@pytest.mark.parametrize("version", [versions.SINGLE_STARTS - 1])
 @pytest.mark.parametrize("end", ["early ack", "ack"])
 @with_memory_node
-async def test_a_task_that_is_acked_at_its_start_takes_room_until_celery_settles_it(client, version, end, caplog):
+async def test_a_task_that_is_acked_at_its_start_takes_room_until_celery_settles_it(client, end, caplog, monkeypatch):
+    refuse_extensions(client, monkeypatch)
     await send(client, "ab")
     async with consuming(client, limit=1) as celery:
         await report(celery, 0, "start")
@@ -184,17 +194,12 @@ async def test_a_task_that_is_acked_at_its_start_takes_room_until_celery_settles
 
 
 @with_memory_node
-async def test_a_task_whose_start_cannot_be_recorded_is_acked(client, monkeypatch):
-    def refuse_extensions(delivery, verb, *options, settle=client.leases.settle):
-        if verb == "extend":
-            raise Unavailable("no leader")
-        return settle(delivery, verb, *options)
-
-    monkeypatch.setattr(client.leases, "settle", refuse_extensions)
+async def test_a_started_task_keeps_its_lease_if_the_settings_of_its_queue_cannot_be_read(client, monkeypatch):
     await send(client, "a")
+    monkeypatch.setattr(internals, "queue_details", AsyncMock(side_effect=Unavailable("no leader")))
     async with consuming(client) as celery:
         await start(celery, 0)
-        assert await tasks(client, "any") == {}
+        assert list(await tasks(client, "leased")) == ["a"]
 
 
 @with_memory_node

@@ -29,20 +29,17 @@ class StartedTasks:
         if not lease_of(delivery).is_lost:
             self.running[receipt] = delivery
 
-    async def record(self, receipts: Sequence[str], keeps_dead_letters: Callable[[str], Awaitable[bool]]) -> None:
+    async def record(self, receipts: Sequence[str]) -> None:
         """Tell the cluster of these starts. A task that ends within the usual delay of an ack needs only that ack."""
         await asyncio.sleep(LINGER_SECONDS)
         running = [receipt for receipt in receipts if receipt in self.running]
-        await asyncio.gather(*[self._record(receipt, self.running[receipt], keeps_dead_letters) for receipt in running])
+        await asyncio.gather(*[self._record(receipt, self.running[receipt]) for receipt in running])
 
-    async def _record(
-        self, receipt: str, delivery: Delivery, keeps_dead_letters: Callable[[str], Awaitable[bool]]
-    ) -> None:
-        leases = self._client.leases
+    async def _record(self, receipt: str, delivery: Delivery) -> None:
         lease = lease_of(delivery)
         options = {"lease_seconds": lease.seconds, "expiry_reason": STARTED_ONCE}
         with suppress(RaftqError):
-            if await keeps_dead_letters(delivery.queue) and await leases.settle(lease, "extend", options) == "done":
+            if await self._client.leases.settle(lease, "extend", options) == "done":
                 return
 
         if self.running.pop(receipt, None) is not None:

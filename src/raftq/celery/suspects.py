@@ -107,12 +107,6 @@ class Suspects:
                 return True
         return False
 
-    async def keeps_started_tasks(self, queue: str) -> bool:
-        """Return whether the cluster dead-letters a started task. Until its upgrade ends, it would repeat the task."""
-        cache = self.settings[queue]
-        settings = cache.latest if "dead_letters_to" in cache.latest else await cache.cached(self.client, queue)
-        return "dead_letters_to" in settings
-
     async def first_suspect(self, deliveries: Iterable[Delivery]) -> Delivery | None:
         for delivery in deliveries:
             if await self._isolation.treatment(_Task(self, delivery)) != "none":
