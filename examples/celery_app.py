@@ -1,5 +1,6 @@
 """Celery with raftq as its broker, through Celery's transport for SQS.
 
+    pip install 'celery[sqs]' 'kombu!=5.7.0'  # with kombu 5.7.0, the worker exits whenever a receive fails
     celery --app examples.celery_app worker
     python -m examples.celery_app 'to be or not to be'
 

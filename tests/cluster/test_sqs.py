@@ -20,6 +20,7 @@ from raftq.node.local.local_cluster import LocalCluster
 from raftq.node.local.polling import wait_until
 from tests.docs import blocks
 from tests.support.network import host_network
+from tests.support.overlay import install_overlay
 
 # The programs know one follower: it must not lead by the time the leader is killed.
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("lasting_leader")]
@@ -114,11 +115,13 @@ def test_aws_command_line(cluster: LocalCluster, run: Run) -> None:
     assert "\thi\t" in aws("receive-message", "--queue-url", queue).replace("\n", "\t")
 
 
-def test_celery_runs_every_task(cluster: LocalCluster, run: Run) -> None:
+def test_celery_runs_every_task(cluster: LocalCluster, run: Run, tmp_path: Path) -> None:
     """The worker knows only the leader, which is killed while the worker waits for tasks, and starts again."""
+    # As the manual advises: kombu 5.7.0 stops a worker when a receive fails. Celery 5.7 does not accept an older kombu.
+    overlay = install_overlay(tmp_path / "celery", "celery", "kombu!=5.7.0")
     leader, other = cluster.wait_ready(), followers(cluster)[0]
     root = Path(__file__).parents[2]
-    environ = {"PYTHONPATH": f"{root}{os.pathsep}{root / 'src'}"}
+    environ = {"PYTHONPATH": os.pathsep.join([overlay["PYTHONPATH"], str(root), str(root / "src")])}
     celery = [sys.executable, "-m", "celery", "--app", "examples.celery_app", "worker", "--concurrency=2"]
     worker = run(*celery, "--loglevel=ERROR", RAFTQ_URL=cluster.url(leader), **environ)
     texts = [" ".join("word" for _ in range(count)) for count in range(1, 31)]
