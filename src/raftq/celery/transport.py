@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from kombu import Connection
 
+from raftq.celery import supported_version
 from raftq.celery.broker import CONNECTION_ERRORS, broker_for
 from raftq.celery.channel import EXCHANGE_TYPES, Channel, Declarations
 from raftq.celery.inbox import Inbox
@@ -37,7 +38,7 @@ class Transport(BaseTransport):
         self.inbox: Inbox | None = None
         self._hub: Any = None
         self._inbox_pid: int | None = None
-        if "celery.app.trace" in sys.modules:  # this process may run tasks
+        if "celery.app.trace" in sys.modules and supported_version.is_supported():  # this process may run tasks
             from raftq.celery import worker_hooks
 
             worker_hooks.install()
@@ -63,6 +64,11 @@ class Transport(BaseTransport):
                 raise OutcomeUnknown(str(handled)) from error
             raise
         return self
+
+    def qos_semantics_matches_spec(self, _connection: Transport) -> bool:
+        """Only a worker asks this, before it consumes. No signal of Celery covers all pools and embedded workers."""
+        supported_version.check_worker()
+        return True
 
     def create_channel(self, _connection: Transport) -> Channel:
         self.channels.append(channel := Channel(self, self._settings, self._declared))
