@@ -14,6 +14,8 @@ if TYPE_CHECKING:
     class BaseCommand:
         """Django has no types, and mypy accepts any attribute of a class with an untyped base."""
 
+        def get_check_kwargs(self, options: dict[str, Any]) -> dict[str, Any]: ...
+
 else:
     from django.core.management.base import BaseCommand
 
@@ -33,6 +35,10 @@ class CliCommand(BaseCommand):
             value_action = "append" if option.multiple else "store"
             action = "store_true" if option.is_flag else value_action
             parser.add_argument(*option.opts, dest=option.name, action=action, help=option.help)
+
+    def get_check_kwargs(self, options: dict[str, Any]) -> dict[str, Any]:
+        """A worker must start while a database is down or locked. By default, Django's checks query all databases."""
+        return super().get_check_kwargs(options) | {"databases": []}
 
     def handle(self, *_: Any, backend: str | list[str] | None, **given: Any) -> None:
         aliases = [backend] if isinstance(backend, str) else backend or []
