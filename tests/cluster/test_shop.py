@@ -321,7 +321,9 @@ def test_tasks_run_after_the_database_was_down_and_the_log_stays_short(
         database.start()
         wait_until(lambda: mails.stats()["totals"]["acked"] == len(orders), 300, "all to be done")
     assert thanked(environ) == set(orders)
-    lines = [line for line in log.read_text().splitlines() if " INFO django.tasks [" not in line]
+    # Django logs each start and success itself. With DEBUG, its own handler prints these lines too.
+    of_django = re.compile(r"Task id=\S+ path=\S+ state=(RUNNING|SUCCESSFUL)$")
+    lines = [line for line in log.read_text().splitlines() if not of_django.search(line)]
     assert len(lines) < len(orders)
 
 
