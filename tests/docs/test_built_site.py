@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 from pathlib import Path
 
@@ -94,3 +95,14 @@ def test_the_reference_shows_every_exported_name_with_its_members() -> None:
     assert [name for name in names if f'id="raftq.{name}"' not in page] == []
     assert "HandlerFunction.aenqueue" in page
     assert "Args:" not in page
+
+
+def test_each_script_that_mermaid_imports_is_part_of_the_site() -> None:
+    """A missing one would show only in a browser, as the source of a diagram."""
+    scripts = [Path(SITE, "_static/mermaid.esm.min.mjs")]
+    for script in scripts:
+        for name in re.findall(r'(?:from|import\(?)\s*"(\.[^"]+\.mjs)"', script.read_text(encoding="utf-8")):
+            imported = (script.parent / name).resolve()
+            assert imported.is_file(), f"{script.name} imports {name}"
+            scripts += [] if imported in scripts else [imported]
+    assert len(scripts) > 1
