@@ -1,19 +1,11 @@
 # raftq: the node, the client and the command line. `docker compose -f cluster.yml up` builds it.
 #
-# If ./wheels has wheels, only those are installed: `pip wheel --use-pep517 --wheel-dir wheels '.[server]'` makes them.
+# If ./wheels has wheels, only those are installed: `pip wheel --wheel-dir wheels '.[server]'` makes them.
 # Otherwise the packages of deploy/requirements.lock are downloaded, and their hashes checked.
-# Another base image (--build-arg BASE_IMAGE=...) needs Python 3.11 or newer with venv and pip, or apt-get. Debian's own
-# Python is a few percent faster here than those that use a shared library, such as the image `python`.
-ARG BASE_IMAGE=debian:trixie-slim
+# Another base image (--build-arg BASE_IMAGE=...) needs Python 3.14 or newer as `python3`, with the module venv.
+ARG BASE_IMAGE=python:3.15-slim
 
-FROM ${BASE_IMAGE} AS python
-RUN command -v python3 >/dev/null || { \
-      apt-get update \
-      && apt-get install --yes --no-install-recommends python3 python3-venv \
-      && rm -rf /var/lib/apt/lists/*; \
-    }
-
-FROM python AS build
+FROM ${BASE_IMAGE} AS build
 COPY . /src
 WORKDIR /src
 RUN python3 -m venv /opt/raftq \
@@ -23,9 +15,9 @@ RUN python3 -m venv /opt/raftq \
       /opt/raftq/bin/pip install --no-cache-dir --require-hashes -r deploy/requirements.lock \
       && /opt/raftq/bin/pip install --no-cache-dir --no-deps .; \
     fi \
- && /opt/raftq/bin/pip uninstall --yes pip setuptools >/dev/null
+ && /opt/raftq/bin/pip uninstall --yes pip >/dev/null
 
-FROM python
+FROM ${BASE_IMAGE}
 # `make image` adds the version, the commit and the repository.
 LABEL org.opencontainers.image.title="raftq" \
       org.opencontainers.image.description="A Raft-replicated message queue" \

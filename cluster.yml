@@ -36,7 +36,7 @@ services:
   secrets:
     build:
       context: .
-      args: {BASE_IMAGE: "${BASE_IMAGE:-debian:trixie-slim}"}
+      args: {BASE_IMAGE: "${BASE_IMAGE:-python:3.15-slim}"}
     image: ${RAFTQ_IMAGE:-raftq}
     pull_policy: never
     network_mode: none
