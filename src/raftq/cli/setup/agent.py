@@ -39,7 +39,7 @@ class Request(msgspec.Struct, kw_only=True):
     replace_settings: bool = False
     #: Stop the node that is installed, and rename its folders.
     move_aside: bool = False
-    #: Listen on the node's addresses until standard input closes. Only for an agent that `checks_ports`.
+    #: Listen on the node's addresses until standard input closes.
     listen: bool = False
     #: Addresses to which the machine tries to connect.
     connect: list[str] = []
@@ -81,8 +81,6 @@ class Response(msgspec.Struct, kw_only=True):
     lines: list[str] = []
     error: str = ""
     exit_code: int = 0
-    #: Always true in a response. `raftq setup` of 0.16.0 checks no ports without it.
-    checks_ports: bool = False
     #: The reason for each address of `connect` that the machine cannot reach.
     connection_failures: dict[str, str] = {}
     #: The release that is installed on the machine.
@@ -91,9 +89,7 @@ class Response(msgspec.Struct, kw_only=True):
 
 def serve(request: Request, machine: Machine, sockets: ExitStack) -> Response:
     """The sockets of a request to listen stay open until the caller closes `sockets`."""
-    response = Response(
-        version=__version__, checks_ports=True, connection_failures=machine.connection_failures(request.connect)
-    )
+    response = Response(version=__version__, connection_failures=machine.connection_failures(request.connect))
     memory = machine.path(Path("/run"))  # so that the secrets are not written to a disk twice
     with tempfile.TemporaryDirectory(prefix="raftq-setup-", dir=memory if memory.is_dir() else None) as temporary:
         source = Path(temporary)
