@@ -2,11 +2,13 @@
 
 import shutil
 import subprocess
+import sysconfig
 from configparser import ConfigParser
 
 import pytest
 
 from raftq.cli.setup import nightly_backup
+from raftq.cli.setup.machine import Machine
 from raftq.cli.setup.node_folder import UNIT_TEXT, adapt_unit
 from raftq.node.exit_codes import Exit, needs_operator
 from raftq.node.settings import config_sources
@@ -38,6 +40,29 @@ def test_systemd_accepts_the_units(tmp_path, folder):
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     # An unknown key is only a warning. Warnings about the machine's own units do not count.
     assert (done.returncode, [line for line in done.stderr.splitlines() if "raftq" in line]) == (0, []), done.stderr
+
+
+@pytest.fixture
+def machine(tmp_path, monkeypatch):
+    """A machine with two environments, on which `raftq setup` runs from opt/raftq-1."""
+    for name in "raftq-1", "raftq-2":
+        (tmp_path / "opt" / name / "bin").mkdir(parents=True)
+        (tmp_path / "opt" / name / "bin/raftq").touch()
+    monkeypatch.setattr(sysconfig, "get_path", lambda _: str(tmp_path / "opt/raftq-1/bin"))
+    monkeypatch.setattr(Machine, "root", tmp_path)
+    return Machine()
+
+
+def test_a_unit_names_the_link_that_an_upgrade_changes(machine, tmp_path):
+    (tmp_path / "opt/raftq").symlink_to("raftq-1")
+    assert machine.program() == ["/opt/raftq/bin/raftq"]
+
+
+@pytest.mark.parametrize("has_other_link", [False, True])
+def test_a_unit_names_an_environment_that_has_no_link(machine, tmp_path, has_other_link):
+    if has_other_link:
+        (tmp_path / "opt/raftq").symlink_to("raftq-2")
+    assert machine.program() == [str(tmp_path / "opt/raftq-1/bin/raftq")]
 
 
 def test_a_node_starts_with_its_machine(unit):

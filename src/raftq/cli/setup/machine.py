@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 
 from raftq.cli.setup import ports
-from raftq.cli.setup.node_folder import UNIT, USER
+from raftq.cli.setup.node_folder import PROGRAM, UNIT, USER
 from raftq.common.node_process import RAFTQ
 from raftq.node import folder_lock
 from raftq.node.exit_codes import Exit, Fatal
@@ -49,9 +49,15 @@ class Machine:
         return entry.pw_uid, entry.pw_gid
 
     def program(self) -> Sequence[str]:
-        """Return the command that runs this installation of raftq."""
+        """Return the command that runs this installation of raftq.
+
+        An upgrade points the link /opt/raftq at a new environment, so a unit must name the link, and not its target.
+        """
         script = Path(sysconfig.get_path("scripts"), "raftq")
-        return [str(script)] if script.exists() else RAFTQ
+        if not script.exists():
+            return RAFTQ
+        is_linked = self.path(Path(PROGRAM)).resolve() == script.resolve()
+        return [PROGRAM if is_linked else str(script)]
 
     def run(self, *command: str, as_service: bool = False) -> subprocess.CompletedProcess[str]:
         """Run a command without the caller's environment. A program that cannot be started has exit code 127."""
