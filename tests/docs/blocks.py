@@ -137,7 +137,11 @@ NOT_RUN = {
     "CONTRIBUTING.md: make cost ONLY='client enqueue": "takes minutes, and needs valgrind",
     "docs/integrations/celery.md: celery --app shop migrate redi": "needs Redis",
     "docs/writing-jobs/worker-monitoring.md: raftq worker tasks:worker --he": ("needs a fixed port. See tests/worker"),
-    "docs/operating/machines.md: sudo python3 -m venv /opt/raft": "the image is built like this: tests/docker",
+    "docs/operating/machines.md: curl -LsSf https://astral.sh/u": "downloads uv",
+    "docs/operating/machines.md: sudo sh -ec '": "needs root. tests/docs/test_install.py runs it with stand-ins",
+    "docs/getting-started/install.md: curl -LsSf https://astral.sh/u": "downloads uv",
+    "docs/getting-started/install.md: uv venv --python 3.15 --seed": "may download Python",
+    "docs/getting-started/tutorial.md: sudo sh -ec '": "needs root, and may download Python",
     "docs/operating/machines.md: raftq setup sync orders --from": "make drill",
     "docs/getting-started/proof.md: export RAFTQ_TOKEN=$(cat admin": (
         "needs machines; see tests/chaos/clusters/test_remote.py"

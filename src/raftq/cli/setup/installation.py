@@ -164,7 +164,7 @@ class Installation:
             raise Fatal(
                 Exit.CONFIG,
                 f"the user {USER} cannot run {shlex.join(program)} ({last_line(done)}): install raftq and its Python "
-                "where every user can read them, as with `umask 022; python3 -m venv /opt/raftq`",
+                'where every user can read them, as in "Install the package" in docs/operating/machines.md',
             )
         if machine.service_user() is None:
             self.steps.append(Step(f"create the user {USER}", partial(machine.create_user, self.config.data)))
