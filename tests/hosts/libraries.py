@@ -42,8 +42,6 @@ def with_start_method(method):
     child.start()
     child.join()
     assert child.exitcode == 0
-    if method != "spawn":  # before Python 3.12.4, a forked child runs no exit handlers
-        program().drain_at_exit()
 
 
 async def run_a_job():

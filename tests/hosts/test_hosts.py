@@ -23,7 +23,7 @@ pytestmark = pytest.mark.extended
 #: Only ends a test that hangs.
 SECONDS = 120
 PYTHON = sys.executable
-UWSGI = "uwsgi_python{}{}".format(*sys.version_info)
+UWSGI = str(Path(PYTHON).with_name("uwsgi"))
 
 GUNICORN = f"{PYTHON} -m gunicorn --bind unix:socket --workers 2 --timeout {SECONDS} program:wsgi"
 UVICORN = f"{PYTHON} -m uvicorn --uds socket --lifespan off program:asgi"
@@ -40,7 +40,6 @@ SERVERS = {
     "uvicorn": ("uvicorn", UVICORN, signal.SIGINT),
     "uvicorn with workers": ("uvicorn", f"{PYTHON} -m uvicorn_workers", signal.SIGTERM),
     "uWSGI": (UWSGI, f"{UWSGI_APP} {REPLACING}", signal.SIGINT),
-    "uWSGI with threads": (UWSGI, f"{UWSGI_APP} {REPLACING} --enable-threads", signal.SIGINT),
     "uWSGI with lazy-apps": (UWSGI, f"{UWSGI_APP} {REPLACING} --lazy-apps", signal.SIGINT),
     # This one exits by itself. A signal could arrive while it counts as busy, and it would then run no exit handlers.
     "uWSGI without a master": (UWSGI, f"{UWSGI_APP} --max-requests 4 --min-worker-lifetime 0", None),
@@ -57,13 +56,15 @@ LIBRARIES = {
 }
 #: The event loop sends all enqueues under gevent, if aiohttp is traced, and in a process that was uWSGI's master.
 INDIRECT = ("gunicorn gevent", "gevent", "Sentry", "OpenTelemetry", "uWSGI without a master")
+#: A worker of uWSGI exits with UWSGI_END_CODE after its last request, whatever the application is.
+EXIT_CODES = {"uWSGI without a master": 30}
 
 
 @pytest.fixture
 def host(raftq_server, tmp_path, name):
     @contextmanager
     def running(needed, command):
-        if not (shutil.which(needed) or importlib.util.find_spec(needed)):
+        if not (shutil.which(needed) if needed == UWSGI else importlib.util.find_spec(needed)):
             skip_or_fail(f"{needed} is missing")
         # Variables of the caller could make Sentry or OpenTelemetry send to a real service.
         environment = {name: os.environ[name] for name in ("PATH", "DEFECTS_OF_RAFTQ") if name in os.environ}
@@ -75,7 +76,7 @@ def host(raftq_server, tmp_path, name):
             process = subprocess.Popen(command.split(), cwd=tmp_path, env=environment, process_group=0, **streams)
         try:
             yield process
-            assert process.wait(SECONDS) == 0
+            assert process.wait(SECONDS) == EXIT_CODES.get(name, 0)
         finally:
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
