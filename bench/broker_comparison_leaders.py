@@ -4,8 +4,7 @@ from pathlib import Path
 from typing import Annotated, Final
 
 from raftq.bench.broker_comparison import SYSTEMS, Results, alternating_systems, ratios
-from raftq.bench.brokers import Load
-from raftq.bench.debian import IMAGE_PYTHON
+from raftq.bench.brokers import IMAGE_PYTHON, Load
 from raftq.bench.report import BenchmarkResult, Row, Table, describe_rounds, print_progress, with_range
 from raftq.bench.system_stats import median
 

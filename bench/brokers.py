@@ -26,11 +26,14 @@ _TRIES: Final = 3
 #: The load that each system gets before it is measured.
 _WARM_UP: Final = ("-connections=32", "-ids", "-seconds=0.5")
 CHECKOUT: Final = Path(__file__).resolve().parents[1]
-_IMAGE: Final = CHECKOUT / "build" / f"peers-{debian.IMAGE_SUITE}"
-_PYTHON: Final = _IMAGE / "usr/bin/python"
-_PACKAGES: Final = _IMAGE / "packages"
+#: The version of Python in raftq's Docker image.
+IMAGE_PYTHON: Final = "3.15"
+#: A virtual environment like the image's: that Python, with only the locked dependencies.
+_ENVIRONMENT: Final = CHECKOUT / "build" / f"peers-{IMAGE_PYTHON}"
+_PYTHON: Final = _ENVIRONMENT / "bin/python"
+_UV: Final = (sys.executable, "-m", "uv", "--quiet")
 #: The Python clients of RabbitMQ and NATS, outside the environment of raftq's nodes.
-_CLIENTS: Final = CHECKOUT / "build" / f"peers-clients-{debian.IMAGE_SUITE}"
+_CLIENTS: Final = CHECKOUT / "build" / f"peers-clients-{IMAGE_PYTHON}"
 _CLIENT_PACKAGES: Final = ("pika", "aio-pika", "nats-py")
 _LOAD: Final = Path(__file__).parent / "peers_load"
 #: A root file system with RabbitMQ, NATS and the libraries that they need.
@@ -131,14 +134,13 @@ def _leave_network() -> None:
 
 def _prepare_python(checkouts: Iterable[Path]) -> None:
     """Install the image's Python and dependencies, and compile the checkouts: compiling inflates a node's memory."""
-    debian.unpack_image_python(_IMAGE)
-
     lock = CHECKOUT / "deploy" / "requirements.lock"
-    installed = _PACKAGES / "requirements.lock"
+    installed = _ENVIRONMENT / "requirements.lock"
     if not installed.exists() or installed.read_bytes() != lock.read_bytes():
         print_progress("installing the dependencies of raftq for the Python of its image")
-        shutil.rmtree(_PACKAGES, ignore_errors=True)
-        _install(_PACKAGES, "--require-hashes", "-r", str(lock))
+        interpreter = subprocess.check_output([CHECKOUT / ".ci/toolchain", "python", IMAGE_PYTHON], text=True).strip()
+        subprocess.run([*_UV, "venv", "--clear", "--python", interpreter, _ENVIRONMENT], check=True)
+        subprocess.run([*_UV, "pip", "install", "--python", _PYTHON, "--require-hashes", "-r", lock], check=True)
         shutil.copy(lock, installed)
 
     for checkout in checkouts:
@@ -147,8 +149,8 @@ def _prepare_python(checkouts: Iterable[Path]) -> None:
 
 
 def _python_variables(checkout: Path) -> dict[str, str]:
-    cache = {"PYTHONPYCACHEPREFIX": str(_IMAGE / "bytecode"), "PYTHONDONTWRITEBYTECODE": ""}
-    return {"PYTHONPATH": f"{checkout}/src:{_PACKAGES}", **cache}
+    cache = {"PYTHONPYCACHEPREFIX": str(_ENVIRONMENT / "bytecode"), "PYTHONDONTWRITEBYTECODE": ""}
+    return {"PYTHONPATH": f"{checkout}/src", **cache}
 
 
 def install_peers() -> None:
@@ -157,13 +159,9 @@ def install_peers() -> None:
     Their Python clients go into another folder. Nothing is installed on the host.
     """
     if not _CLIENTS.exists():
-        _install(_CLIENTS, *_CLIENT_PACKAGES)
+        target = ("--python-version", IMAGE_PYTHON, "--target", str(_CLIENTS))
+        subprocess.run([*_UV, "pip", "install", *target, *_CLIENT_PACKAGES], check=True)
     debian.unpack("testing", ["?essential", "rabbitmq-server", "nats-server"], _DEBIAN)
-
-
-def _install(folder: Path, *requirements: str) -> None:
-    pip = sys.executable, "-m", "uv", "pip", "install", "--quiet"
-    subprocess.run([*pip, "--python-version", debian.IMAGE_PYTHON, "--target", folder, *requirements], check=True)
 
 
 def python_clients() -> list[str]:

@@ -1,14 +1,8 @@
 """Unpacks Debian's packages into a folder, so that benchmarks can run them without installing them on the host."""
 
-import shlex
 import shutil
 import subprocess
 from pathlib import Path
-from typing import Final
-
-#: The release of Debian in the Dockerfile, and the version of its Python.
-IMAGE_SUITE: Final = "trixie"
-IMAGE_PYTHON: Final = "3.13"
 
 
 def unpack(suite: str, packages: list[str], root: Path) -> None:
@@ -33,14 +27,3 @@ def unpack(suite: str, packages: list[str], root: Path) -> None:
     (new / "mnt").mkdir(exist_ok=True)
     (new / "etc" / "hosts").write_text("127.0.0.1 localhost\n")
     new.rename(root)
-
-
-def unpack_image_python(root: Path) -> None:
-    """Create `root/usr/bin/python`, which runs the interpreter of raftq's image with the image's C library."""
-    unpack(IMAGE_SUITE, [f"python{IMAGE_PYTHON}", "libstdc++6"], root)
-
-    [loader] = root.glob("usr/lib/*-linux-gnu/ld-linux*")
-    script = root / "usr/bin/python"
-    command = [loader, "--library-path", loader.parent, "--argv0", script, f"{script}{IMAGE_PYTHON}"]
-    script.write_text(f'#!/bin/sh\nexec {shlex.join(map(str, command))} "$@"\n')
-    script.chmod(0o755)

@@ -7,7 +7,6 @@ from raftq.bench import (
     broker_comparison_json,
     broker_comparison_leaders,
     brokers,
-    debian,
 )
 from tests.bench.helpers import outcome, results
 
@@ -81,8 +80,8 @@ def test_the_python_clients_are_compared_with_both_kinds_of_syncs():
 
 
 def test_the_benchmarks_use_the_python_of_the_image():
-    assert f"BASE_IMAGE=debian:{debian.IMAGE_SUITE}-" in (brokers.CHECKOUT / "Dockerfile").read_text()
-    assert f"IMAGE_PYTHON := {debian.IMAGE_PYTHON}\n" in (brokers.CHECKOUT / "Makefile").read_text()
+    assert f"BASE_IMAGE=python:{brokers.IMAGE_PYTHON}-" in (brokers.CHECKOUT / "Dockerfile").read_text()
+    assert f"IMAGE_PYTHON := {brokers.IMAGE_PYTHON}\n" in (brokers.CHECKOUT / "Makefile").read_text()
 
 
 def test_each_leader_has_its_cpu_time_for_one_job():
