@@ -21,7 +21,9 @@ PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 PROGRAMS = ("debootstrap", "systemd-nspawn", "ip", "unshare", "nsenter", "findmnt")
 _PACKAGES = "systemd,systemd-sysv,dbus,openssh-server,sudo,iproute2,curl,python3,python3-venv,age"
 _CACHE = Path("/var/cache/raftq-drill")
-_SHARED = sorted(set(map(os.path.realpath, (sys.base_prefix, sys.prefix, ROOT))) - {"/usr"})
+_FOLDERS = (sys.base_prefix, sys.prefix, str(ROOT))
+#: If a folder is a link, as those of pyenv can be, programs need it under both names.
+_SHARED = sorted({*_FOLDERS, *map(os.path.realpath, _FOLDERS)} - {"/usr"})
 
 #: Bash is the first process of a PID namespace around the host. When its input ends, the kernel kills all others.
 _BOOT = f"""
