@@ -1,7 +1,6 @@
 """Converts message bodies and job results, which are JSON values or bytes, into the types that handlers declare."""
 
 import functools
-import inspect
 import re
 import sys
 from base64 import b64decode, b64encode
@@ -133,8 +132,7 @@ def _with_pydantic_rules(kind: Any, convert: Callable[[Any], Any]) -> Callable[[
 def _pydantic_reader(kind: Any) -> Callable[[Any], Any] | None:
     """Return a converter that uses a pydantic `TypeAdapter`, or None if pydantic does not support the type.
 
-    The converter accepts both field names, which raftq writes, and aliases, which other programs write. Accepting both
-    needs pydantic 2.11 or later.
+    The converter accepts both field names, which raftq writes, and aliases, which other programs write.
     """
     from raftq.client.values.dumped_fields import accepting_dumped_fields  # only programs with pydantic need it
 
@@ -148,12 +146,11 @@ def _pydantic_reader(kind: Any) -> Callable[[Any], Any] | None:
     except pydantic.errors.PydanticSchemaGenerationError:
         return None
     needs_decoding = any(part is bytes or part is Decimal for part in type_facts.parts(kind))
-    options = {"by_name": True} if "by_name" in inspect.signature(adapter.validate_python).parameters else {}
 
     def read(body: Any) -> Any:
         decoded = type_facts.decoded(kind, body) if needs_decoding else body
         try:
-            return adapter.validate_python(decoded, **options)
+            return adapter.validate_python(decoded, by_name=True)
         except ValueError as error:
             # A strict pydantic model accepts the JSON form of a date, tuple or enum only when it parses JSON text
             # itself. So after a type error, encode the body as JSON and validate that text.
@@ -162,8 +159,8 @@ def _pydantic_reader(kind: Any) -> Callable[[Any], Any] | None:
                 raise
             try:
                 if decoded != body:  # in JSON text, pydantic would take the base64 for the bytes themselves
-                    return adapter.validate_python(decoded, strict=False, **options)
-                return adapter.validate_json(msgspec.json.encode(body), **options)
+                    return adapter.validate_python(decoded, strict=False, by_name=True)
+                return adapter.validate_json(msgspec.json.encode(body), by_name=True)
             except ValueError as second:
                 if 0 < len(getattr(second, "errors", list)()) < len(errors):  # it does not blame the valid fields
                     raise second from None
