@@ -149,3 +149,12 @@ async def test_a_result_that_nothing_wants_is_not_written_and_a_future_gives_its
     job = await wanted.aenqueue()
     await drain(worker)
     assert (await job.aresult(), dumps) == ({"number": 2}, [2])
+
+
+class Page[T](pydantic.BaseModel):
+    items: list[T]
+
+
+def test_a_process_returns_a_generic_model_whose_class_no_module_names():
+    pages = [Page[int](items=[1]), Page[Page[str]](items=[Page[str](items=["a"])])]
+    assert safe_unpickle(pickle_result(pages)) == pages

@@ -1,8 +1,8 @@
 """Pickles the program's own values for another process. A value that cannot be sent becomes a placeholder."""
 
 import io
+import operator
 import pickle
-import sys
 from typing import Any
 
 from raftq.client.values.writing import encode_text_too, is_lazy_text
@@ -25,12 +25,9 @@ def safe_pickle(value: Any) -> bytes:
 
 def pickle_result(value: Any) -> bytes:
     """Like `safe_pickle`, with Django's lazy strings as text. Call it in the job's context, which has its language."""
-    if "django" not in sys.modules:
-        return safe_pickle(value)
-
     file = io.BytesIO()
     try:
-        _TranslatingPickler(file).dump(value)
+        _ResultPickler(file).dump(value)
     except BaseException:
         return pickle.dumps(UnpicklableValue())
     return file.getvalue()
@@ -46,9 +43,16 @@ class PickledResult:
         return safe_unpickle, (self._data,)
 
 
-class _TranslatingPickler(pickle.Pickler):
+class _ResultPickler(pickle.Pickler):
     def reducer_override(self, value: Any) -> Any:
-        return (str, (encode_text_too(value),)) if is_lazy_text(value) else NotImplemented
+        if is_lazy_text(value):
+            return str, (encode_text_too(value),)
+
+        # pydantic gives `Page[int]` no name in its module if an annotation or a function has created that class.
+        model = getattr(value, "__pydantic_generic_metadata__", None) if issubclass(type(value), type) else None
+        if model and model["origin"] is not None:
+            return operator.getitem, (model["origin"], model["args"])
+        return NotImplemented
 
 
 def safe_unpickle(data: bytes) -> Any:
