@@ -2,7 +2,7 @@
 
 from collections.abc import Coroutine, Iterable, Mapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Protocol, TypedDict, Unpack, overload
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, overload
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.models import Attribute, BatchName, EnqueuedMessage, NextMessage, Then
@@ -11,21 +11,25 @@ from raftq.client.producing.watch import JobWatch
 from raftq.client.sync import SyncDelivery
 from raftq.requests import DedupUntil, When
 
-
-class _NoArgs[R_co](Protocol):
-    def __call__(self) -> R_co: ...
-
-
-class _OneArg[A_contra, R_co](Protocol):
-    def __call__(self, first: A_contra, /) -> R_co: ...
+P = ParamSpec("P")
+#: Declared, because mypy would infer that `HandlerFunction` is invariant.
+R_co = TypeVar("R_co", covariant=True)
 
 
-class _TwoArgs[A_contra, B_contra, R_co](Protocol):
-    def __call__(self, first: A_contra, second: B_contra, /) -> R_co: ...
+class _NoArgs[R](Protocol):
+    def __call__(self) -> R: ...
 
 
-class _Returning[R_co](Protocol):
-    def __call__(self, *args: Any, **kwargs: Any) -> R_co: ...
+class _OneArg[A, R](Protocol):
+    def __call__(self, first: A, /) -> R: ...
+
+
+class _TwoArgs[A, B, R](Protocol):
+    def __call__(self, first: A, second: B, /) -> R: ...
+
+
+class _Returning[R](Protocol):
+    def __call__(self, *args: Any, **kwargs: Any) -> R: ...
 
 
 if TYPE_CHECKING:
@@ -81,7 +85,7 @@ class NextOptions(Options, total=False):
     when: When | None
 
 
-class HandlerFunction[**P, R_co](Protocol):
+class HandlerFunction(Protocol[P, R_co]):
     """The function that `Worker.handler` decorates, with additional methods such as `enqueue` and `result`. Any
     program that imports the function can call these methods.
 

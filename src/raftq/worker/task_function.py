@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
 from functools import WRAPPER_ASSIGNMENTS, partial, update_wrapper
-from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol, TypedDict, Unpack
+from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, ParamSpec, Protocol, TypedDict, TypeVar, Unpack
 from uuid import UUID
 
 from raftq.client import internals
@@ -24,6 +24,10 @@ from raftq.worker.task_job import TaskJob, UnsentJob, bound_to, definition_of
 if TYPE_CHECKING:  # only programs with tasks need it
     from raftq.worker.tasks.definition import TaskDefinition
 
+
+P = ParamSpec("P")
+#: Declared, because mypy would infer that the classes of this module are invariant.
+R_co = TypeVar("R_co", covariant=True)
 
 #: A relay polls its outbox about as often.
 _ARRIVAL_POLL_SECONDS = 0.1
@@ -62,7 +66,7 @@ class CallOptions(TypedDict, total=False):
     outbox: Literal[False] | None
 
 
-class TaskCaller[**P, R_co]:
+class TaskCaller(Generic[P, R_co]):  # noqa: UP046
     """A task with options, as `using` returns it. It is not callable, so a forgotten `enqueue` runs nothing here."""
 
     def __init__(self, task: TaskFunction[P, R_co], options: Mapping[str, Any]) -> None:
@@ -313,7 +317,7 @@ class TaskCaller[**P, R_co]:
             raise AttributeError(f"a task has no attribute {name!r}{advice}", name=name, obj=self)
 
 
-class TaskFunction[**P, R_co](TaskCaller[P, R_co]):
+class TaskFunction(TaskCaller[P, R_co]):
     """A function that `Worker.task` has decorated, with the methods of `TaskCaller`. A direct call runs it here.
 
     Example::

@@ -161,7 +161,7 @@ def test_a_script_has_the_name_of_its_module_and_may_be_imported_too(tmp_path):
 
 TYPED = """
 from typing import assert_type
-from raftq import Worker, outbox
+from raftq import HandlerFunction, TaskFunction, Worker, outbox
 worker = Worker()
 
 @worker.task
@@ -172,6 +172,13 @@ def add(a: int, *, priority: str = "") -> int:
 @worker.task(backoff_seconds=lambda attempt, error: attempt * 2)
 async def fetch() -> bytes:
     return b""
+
+@worker.handler("sums")
+def double(number: int) -> int:
+    return 2 * number
+
+tasks: list[TaskFunction[..., object]] = [add, fetch]
+handlers: list[HandlerFunction[..., object]] = [double]
 
 async def view() -> None:
     assert_type(add(1), int)

@@ -4,7 +4,7 @@ At run time, these are the methods of `HandlerFunction`, which documents them.
 """
 
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Concatenate, Protocol, Unpack, overload
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from raftq.client.models import EnqueuedMessage, NextMessage
 from raftq.client.operations.signals import SignalOutcome
@@ -12,16 +12,22 @@ from raftq.client.producing.watch import JobWatch
 from raftq.worker.bulk.result import BulkResult
 from raftq.worker.handler_function import EnqueueManyOptions, NextOptions, Options
 
+# Declared, because mypy would not infer the covariance.
+P = ParamSpec("P")
+B = TypeVar("B")
+R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
+
 if TYPE_CHECKING:
     from raftq.worker.handler_function import AwaitableMessage, AwaitableMessages
 
 
-class BulkTarget[B_contra](Protocol):
+class BulkTarget[B](Protocol):
     """The methods that do not depend on whether the function is async."""
 
     __name__: str
 
-    def message(self, body: B_contra, **options: Unpack[NextOptions]) -> NextMessage: ...
+    def message(self, body: B, **options: Unpack[NextOptions]) -> NextMessage: ...
     def with_result(self, **options: Unpack[NextOptions]) -> NextMessage: ...
     def watch(self, message_id: str, /, *, poll_seconds: float = 1.0) -> JobWatch: ...
     async def acancel(self, message_id: str, /) -> bool: ...
@@ -31,9 +37,9 @@ class BulkTarget[B_contra](Protocol):
     async def asignal(
         self, name: str, value: Any = True, *, keep_seconds: float | None = None, request_id: str | None = None
     ) -> SignalOutcome: ...
-    async def aenqueue(self, body: B_contra, **options: Unpack[Options]) -> EnqueuedMessage: ...
+    async def aenqueue(self, body: B, **options: Unpack[Options]) -> EnqueuedMessage: ...
     async def aenqueue_many(
-        self, bodies: Iterable[B_contra | NextMessage], **options: Unpack[EnqueueManyOptions]
+        self, bodies: Iterable[B | NextMessage], **options: Unpack[EnqueueManyOptions]
     ) -> list[EnqueuedMessage]: ...
 
 
@@ -42,7 +48,7 @@ class _Results[R](Protocol):
     async def aresults(self, message_ids: Sequence[str], /, *, wait_seconds: float = 0.0) -> list[R]: ...
 
 
-class BulkFunction[B, **P, R_co, R](BulkTarget[B], _Results[R], Protocol):
+class BulkFunction(BulkTarget[B], _Results[R], Protocol[B, P, R_co, R]):
     """A synchronous function with bodies of the type `B`, which returns `R_co`. The result of a message is an `R`."""
 
     def __call__(self, bodies: list[B], /, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
@@ -55,7 +61,7 @@ class BulkFunction[B, **P, R_co, R](BulkTarget[B], _Results[R], Protocol):
     def results(self, message_ids: Sequence[str], /, *, wait_seconds: float = 0.0) -> list[R]: ...
 
 
-class AsyncBulkFunction[B, **P, R_co, R](BulkTarget[B], _Results[R], Protocol):
+class AsyncBulkFunction(BulkTarget[B], _Results[R], Protocol[B, P, R_co, R]):
     async def __call__(self, bodies: list[B], /, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
     def enqueue(self, body: B, **options: Unpack[Options]) -> AwaitableMessage: ...
     def enqueue_many(
