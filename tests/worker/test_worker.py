@@ -25,6 +25,7 @@ from raftq.client.encoding import tracing
 from raftq.client.errors import Rejected, Unauthorized
 from raftq.client.models import Attribute, NewMessage
 from raftq.client.transactions import Enqueue
+from raftq.queues import versions
 from raftq.worker.failures.decision import Retries
 from raftq.worker.running import run_loop
 from raftq.worker.worker import Worker
@@ -792,3 +793,18 @@ async def test_another_thread_can_stop_an_idle_worker(client: AsyncClient) -> No
     async with asyncio.timeout(90):
         await running
     worker.stop()  # it has ended: nothing happens
+
+
+@pytest.mark.machine_version(versions.IMPLICIT_DEAD_LETTERS - 1)
+async def test_no_reject_discards_a_message_in_a_cluster_whose_upgrade_is_unfinished(client, caplog):
+    worker = Worker(client)
+
+    @worker.handler(QUEUE)
+    async def refuse(delivery: Delivery) -> None:
+        raise Rejected("no such user")
+
+    await enqueued(client, 1)
+    async with at_work(worker):
+        await until(lambda: "must show machine version 26" in caplog.text)
+    totals = (await client.stats(QUEUE))["totals"]
+    assert (totals["discarded"], totals["rejected"], totals["acked"]) == (0, 0, 0)

@@ -277,7 +277,11 @@ class Settler:
             dead = await queue_setup.ensure_dead_letter_queue(
                 client, delivery.queue, handler.dead_letter_queue, handler.most_retries
             )
-        return {**settings, "dead_letter_queue": dead}
+
+        current = {**settings, "dead_letter_queue": dead}
+        if dead_letters_to(current) is None:  # a reject might discard the message
+            raise RaftqError(f"{delivery.queue} keeps no dead letters: `raftq cluster` must show machine version 26")
+        return current
 
     async def _on_late_nack(
         self,
