@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from raftq import Worker
+from raftq import Client, Worker
 from raftq.testing import Recorder
 
 needs_3_15 = pytest.mark.skipif(sys.version_info < (3, 15), reason="needs Python 3.15")
@@ -451,3 +451,108 @@ with Recorder() as recorder:
     variables = os.environ | {"PYTHON_LAZY_IMPORTS": "all"}
     output = subprocess.check_output([sys.executable, "-c", program], env=variables, stderr=subprocess.STDOUT)
     assert output == b"Decimal('1.50')\n"
+
+
+FAILING_MODELS = [
+    "import missing_package",
+    "undefined_name",
+    "raise ConnectionError('no database')",
+    "raise ConnectionError('no database') from OSError()",
+    "def broken(:",
+]
+
+
+@needs_3_15
+@pytest.mark.parametrize("models", FAILING_MODELS)
+@pytest.mark.parametrize("decorator", DECORATORS)
+@pytest.mark.parametrize("signature", ["(body: list[Order])", "(body: 'list[Order]')"])
+async def test_a_worker_does_not_start_if_the_lazy_import_of_an_annotation_fails(load, models, decorator, signature):
+    jobs = load(LAZY, f"@{DECORATORS[decorator]}\ndef ship{signature}: ...", models=models)
+    with pytest.raises(ImportError, match=r"ship: 'body' is annotated with .*Order.*, whose import has raised"):
+        await jobs.worker.run(signals=False, until_empty=True)
+
+
+@needs_3_15
+def test_an_enqueue_raises_while_a_lazy_import_fails_and_checks_its_type_afterwards(load, recorder, monkeypatch):
+    models = "import os\nif os.environ['DATABASE'] == 'down': raise ConnectionError('no database')"
+    jobs = load(LAZY, "@worker.task\ndef ship(order: Order): ...", models=models)
+
+    monkeypatch.setenv("DATABASE", "down")
+    with pytest.raises(TypeError, match="no database"):
+        jobs.ship.enqueue("no order")
+
+    monkeypatch.setenv("DATABASE", "up")
+    with pytest.raises(TypeError, match="cannot be sent"):
+        jobs.ship.enqueue("no order")
+    jobs.ship.enqueue(jobs.Order(ONE))
+    assert [message.body for message in recorder.messages] == [{"order": {"total": "1.50"}}]
+
+
+@needs_3_15
+def test_a_missing_lazy_module_that_no_annotation_needs_is_no_error(load, recorder):
+    task = """
+    lazy import missing_package
+    @worker.task
+    def ship(engine: Literal["missing_package"], order: OnlyForTypeCheckers): got.append(order)
+    """
+    jobs = load(task)
+    jobs.ship.enqueue("missing_package", 7)
+    recorder.work(jobs.worker)
+    assert jobs.got == [7]
+
+
+def test_a_stored_step_of_a_chain_gives_bytes_to_an_alias_of_bytes(load, recorder):
+    """0.17.0 has stored such a step without the attribute that marks its body as a result."""
+    jobs = load("type Png = bytes", echo("handler", "Png"))
+    with Client() as client:
+        client.queue("orders").enqueue("iVBORw==")
+    recorder.work(jobs.worker)
+    assert jobs.got == [b"\x89PNG"]
+
+
+@pytest.mark.parametrize(
+    ("annotation", "kind"), [("Envelope[Event]", "Envelope[Event]"), ("Events", "Envelope[Event]")]
+)
+def test_the_kind_of_a_generic_model_keeps_the_names_of_its_aliases(load, annotation, kind):
+    types = """
+    import pydantic
+    class Envelope[T](pydantic.BaseModel):
+        event: T
+    type Event = Order | Refund
+    type Events = Envelope[Event]
+    """
+    jobs = load(EAGER, types, echo("handler", annotation), '@worker.handler("orders")\ndef other(body: Refund): ...')
+    assert jobs.job.message(jobs.Envelope[jobs.Event](event=order())).attributes["kind"] == kind
+
+
+def test_a_result_whose_type_is_bound_to_any_model_keeps_its_fields(load, recorder):
+    task = """
+    import pydantic
+    class Bill(pydantic.BaseModel):
+        total: int
+    @worker.task(result_seconds=60)
+    def job[M: pydantic.BaseModel]() -> M: return Bill(total=7)
+    """
+    jobs = load(task)
+    job = jobs.job.enqueue()
+    recorder.work(jobs.worker)
+    assert job.result() == {"total": 7}
+
+
+@pytest.mark.parametrize("first", ["", FUTURE])
+@pytest.mark.parametrize("method", ["Cached().price", "Proxy().price"])
+def test_a_checkpoint_reads_the_type_of_a_cached_method_and_of_a_proxys_method(load, recorder, first, method):
+    task = f"""
+    class Cached:
+        @functools.cache
+        def price(self) -> Order: return Order(Decimal("1.50"))
+    class Proxy:
+        def __getattr__(self, name): raise KeyError(name)
+        def price(self) -> Order: return Order(Decimal("1.50"))
+    @worker.task
+    def job(): got.append(raftq.checkpoint("price", {method}))
+    """
+    jobs = load(EAGER, task, first=first)
+    jobs.job.enqueue()
+    recorder.work(jobs.worker)
+    assert jobs.got == [order()]

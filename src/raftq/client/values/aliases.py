@@ -11,6 +11,8 @@ from contextlib import suppress
 from types import NoneType
 from typing import Annotated, Any, Literal, Self, TypeVar, Union, get_args, get_origin
 
+import msgspec
+
 _JSON_SCALARS = (str, int, float, bool, NoneType, None)
 _JSON_CONTAINERS = (dict, list, Mapping, Sequence, Union)
 
@@ -42,18 +44,28 @@ def _normalize(kind: Any, variables: Mapping[Any, Any], expanding: tuple[Any, ..
     if origin is Literal:
         return kind
 
-    arguments = list(get_args(kind))
-    model = getattr(kind, "__pydantic_generic_metadata__", None) if isinstance(kind, type) else None
-    if model and model["origin"] is not None:  # pydantic creates a subclass for `Page[T]`
-        origin = model["origin"]
-        arguments = list(model["args"])
+    if isinstance(kind, type):
+        return _with_type_arguments(kind, variables)
 
+    arguments = list(get_args(kind))
     normal = [_normalize(argument, variables, expanding) for argument in arguments]
     if origin is Union:  # JSON has no sentinel, so one can only be a default
         normal = [member for member in normal if not is_sentinel(member)] or normal
     if list(map(id, normal)) == list(map(id, arguments)):
         return kind
     return origin[normal[0] if len(normal) == 1 else tuple(normal)]
+
+
+def _with_type_arguments(kind: Any, variables: Mapping[Any, Any]) -> Any:
+    """Fill in the known type variables of a model such as `Page[T]`, for which pydantic has created a subclass.
+
+    The aliases in its arguments stay, since they are part of the class's name, which is the kind of its messages.
+    """
+    model = getattr(kind, "__pydantic_generic_metadata__", None)
+    parameters = model["parameters"] if model and model["origin"] is not None else ()
+    if not any(parameter in variables for parameter in parameters):
+        return kind
+    return kind[*(variables.get(parameter, parameter) for parameter in parameters)]
 
 
 def _widest_type(variable: Any, variables: Mapping[Any, Any], expanding: tuple[Any, ...]) -> Any:
@@ -67,7 +79,8 @@ def _widest_type(variable: Any, variables: Mapping[Any, Any], expanding: tuple[A
         return Any
 
     widest = [_normalize(_evaluate_in_module(each, variable), variables, (*expanding, variable)) for each in options]
-    return Union[*widest]
+    bases_without_fields = msgspec.Struct, getattr(sys.modules.get("pydantic.main"), "BaseModel", msgspec.Struct)
+    return Any if any(each in bases_without_fields for each in widest) else Union[*widest]
 
 
 def _expand(alias: Any, arguments: list[Any], expanding: tuple[Any, ...]) -> Any:
@@ -84,7 +97,10 @@ def _expand(alias: Any, arguments: list[Any], expanding: tuple[Any, ...]) -> Any
     for parameter in parameters[len(arguments) :]:
         if parameter.has_default():
             variables[parameter] = _normalize(parameter.__default__, variables, expanding)
-    return _normalize(_evaluate_in_module(alias.__value__, alias), variables, (*expanding, alias))
+
+    normal = _normalize(_evaluate_in_module(alias.__value__, alias), variables, (*expanding, alias))
+    # A handler reads a text as UTF-8 for `bytes`, but as base64 for an alias. Stored steps of chains rely on that.
+    return alias if normal is bytes and not parameters else normal
 
 
 def refers_to_itself(alias: Any) -> bool:

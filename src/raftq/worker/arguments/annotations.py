@@ -18,6 +18,7 @@ from types import CellType, FunctionType, MethodType
 from typing import Any, NamedTuple, Self, get_args, get_origin
 
 from raftq.client.consuming.delivery import Delivery
+from raftq.client.errors import one_line
 from raftq.client.sync import SyncDelivery
 from raftq.client.values.aliases import evaluate, normalize
 from raftq.worker.arguments import lazy_imports
@@ -44,7 +45,9 @@ def result_parameter(signature: inspect.Signature) -> inspect.Parameter:
 
 
 def resolve_annotation(function: Callable[..., Any], parameter: inspect.Parameter, names: Mapping[str, Any]) -> Any:
-    """Return the normal form of the parameter's type, or `Any` if it has none. Raises TypeError for an undefined name.
+    """Return the normal form of the parameter's type, or `Any` if it has none.
+
+    Raises TypeError for an undefined name, and ImportError if a lazy import fails.
 
     names: names that the annotation may use, in addition to the globals of its module.
     """
@@ -61,7 +64,14 @@ def resolve_annotation(function: Callable[..., Any], parameter: inspect.Paramete
     try:
         value = annotation.evaluate() if isinstance(annotation, _Deferred) else annotation
         return normalize(evaluate(value, known, {each.__name__: each for each in type_parameters}), variables)
-    except NameError as error:
+    except Exception as error:
+        if lazy_imports.is_import_failure(error):
+            raise ImportError(
+                f"{name_of(function)}: {parameter.name!r} is annotated with {annotation}, whose import has raised "
+                f"{one_line(error)}"
+            ) from error
+        if not isinstance(error, NameError):
+            raise
         if error.name in RAFTQ_TYPES and error.name not in names:
             return resolve_annotation(function, parameter, {**names, error.name: RAFTQ_TYPES[error.name]})
         raise TypeError(
@@ -85,9 +95,8 @@ def _innermost(function: Callable[..., Any]) -> Any:
     Its annotations refer to the globals of its own module.
     """
     inner = _without_wrappers(function)
-    if not hasattr(inner, "__globals__"):
-        inner = type(inner).__call__
-    return inspect.unwrap(getattr(inner, "__func__", inner))
+    inner = inspect.unwrap(inner.__func__) if inspect.ismethod(inner) else inner
+    return inner if hasattr(inner, "__globals__") else inspect.unwrap(type(inner).__call__)
 
 
 def _without_wrappers(function: Any) -> Any:
@@ -109,7 +118,7 @@ def _owner_of(function: Callable[..., Any]) -> tuple[type | None, dict[Any, Any]
 
     variables: dict[Any, Any] = {}
     with suppress(NameError):  # the method may not use the type that is undefined
-        variables = _type_arguments(getattr(receiver, "__orig_class__", own_class), owner, {})
+        variables = _type_arguments(inspect.getattr_static(receiver, "__orig_class__", own_class), owner, {})
     return owner, {**variables, Self: own_class}
 
 

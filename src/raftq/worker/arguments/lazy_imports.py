@@ -4,6 +4,7 @@ A decorator must not run one. The program may have made the import lazy to break
 """
 
 import re
+import traceback
 import types
 from collections.abc import Iterator
 from contextlib import suppress
@@ -19,6 +20,16 @@ _LAZY_IMPORT = getattr(types, "LazyImportType", None)
 def is_pending(value: Any) -> bool:
     """Return whether a value from the dict of a module stands for an import that has not run yet."""
     return type(value) is _LAZY_IMPORT
+
+
+def is_import_failure(error: BaseException) -> bool:
+    """Return whether a lazy import has raised this error while an annotation was evaluated.
+
+    Python makes an ImportError the cause, unless the imported module has given its error another one.
+    """
+    codes = (frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__))
+    has_left_module = any(code.co_name == "<module>" and code.co_filename.endswith(".py") for code in codes)
+    return has_left_module or isinstance(error, ImportError) or isinstance(error.__cause__, ImportError)
 
 
 def has_pending_import(function: FunctionType) -> bool:

@@ -102,11 +102,11 @@ class Handler:
         #: False while the annotations wait for a lazy import. Reading `parameters` runs that import.
         self.is_resolved = False
         if not has_pending_import(function):
-            self.resolve()
+            _ = self.parameters
             self._names = {}  # they may keep the variables of a function alive
 
     def resolve(self) -> None:
-        """Read the function's annotations. Raises TypeError if it cannot be a handler."""
+        """Read the function's annotations. Raises TypeError if it cannot be a handler, or ImportError."""
         _ = self.parameters
 
     @cached_property

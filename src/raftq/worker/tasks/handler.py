@@ -57,6 +57,10 @@ class TaskHandler(Handler):
         self._own_work = WorkSpec(*self.work)
         self._has_checked_groups = False
 
+    def resolve(self) -> None:
+        self._signature.run_lazy_imports()
+        super().resolve()
+
     async def options(self, delivery: Delivery, context: HandlerContext, /) -> tuple[Retries, WorkSpec]:
         if delivery.group is not None and not self._has_checked_groups:
             self._has_checked_groups = True

@@ -30,6 +30,7 @@ from raftq.worker.arguments.annotations import (
     result_parameter,
     signature_of,
 )
+from raftq.worker.arguments.lazy_imports import is_import_failure
 from raftq.worker.arguments.parameters import validation_text
 from raftq.worker.tasks.call_options import advice_for_keywords
 
@@ -127,6 +128,12 @@ class TaskSignature:
             return any(member in (Delivery, SyncDelivery) for member in members)
         return False
 
+    def run_lazy_imports(self) -> None:
+        """Raises ImportError."""
+        if has_pending_import(self._function):
+            for key in (*self._signature.parameters, _RETURN):
+                self._type_of(key)
+
     def _type_of(self, key: str, *, is_plain: bool = False) -> ValueType:
         """Resolve annotations late, and again while the module grows: a class may be defined further down.
 
@@ -153,6 +160,8 @@ class TaskSignature:
                 kind = Optional[kind]  # noqa: UP045 - not every annotation supports `|`
             return ValueType(tuple[kind, ...] if key == self._var_args else kind)  # type: ignore[valid-type]
         except Exception as error:  # an annotation is arbitrary code
+            if is_import_failure(error):  # the type exists, so the function must not get a value without it
+                raise
             return ValueType(why_untyped=str(error))
 
     def _parameter_for(self, key: str) -> str | None:
