@@ -1,7 +1,6 @@
 """Producers and consumers of the Python client while leaders are killed, with a store that checks fences."""
 
 import asyncio
-import sqlite3
 from collections import Counter
 from itertools import count
 
@@ -22,19 +21,19 @@ class Store:
     """A user's database, which accepts a write only from the latest lease of a message."""
 
     def __init__(self) -> None:
-        self._database = sqlite3.connect(":memory:")
-        self._database.execute("CREATE TABLE effects (body INTEGER PRIMARY KEY, id TEXT, fence INTEGER)")
+        #: Body -> the id and the fence of its last write.
+        self._effects: dict[int, tuple[str, int]] = {}
 
     def write(self, delivery: Delivery) -> None:
         body, fence = delivery.body, delivery.fence
-        found = self._database.execute("SELECT id, fence FROM effects WHERE body = ?", (body,)).fetchone()
+        found = self._effects.get(body)
         if found is not None:
             assert found[0] == delivery.id, f"{body} was enqueued twice, as {found[0]} and {delivery.id}"
             assert found[1] < fence, f"a worker went on with {body} after its lease had expired"
-        self._database.execute("INSERT OR REPLACE INTO effects VALUES (?, ?, ?)", (body, delivery.id, fence))
+        self._effects[body] = delivery.id, fence
 
     def bodies(self) -> set[int]:
-        return {body for (body,) in self._database.execute("SELECT body FROM effects")}
+        return set(self._effects)
 
 
 class Work:
