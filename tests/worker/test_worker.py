@@ -806,5 +806,5 @@ async def test_no_reject_discards_a_message_in_a_cluster_whose_upgrade_is_unfini
     await enqueued(client, 1)
     async with at_work(worker):
         await until(lambda: "must show machine version 26" in caplog.text)
-    totals = (await client.stats(QUEUE))["totals"]
-    assert (totals["discarded"], totals["rejected"], totals["acked"]) == (0, 0, 0)
+    stats = await client.stats(QUEUE)
+    assert (stats["delayed"], stats["totals"]["discarded"]) == (1, 0)

@@ -47,6 +47,9 @@ RESULT_RETRY_SECONDS = 60.0
 
 _STORABLE = "Return None or JSON within the limit, or give its batch result_seconds=0 if nothing reads the results"
 
+#: How long a message waits whose queue cannot keep a dead letter.
+_UNKEPT_DELAY_SECONDS = 60
+
 _log = Log("raftq.worker")
 
 
@@ -280,6 +283,7 @@ class Settler:
 
         current = {**settings, "dead_letter_queue": dead}
         if dead_letters_to(current) is None:  # a reject might discard the message
+            await delivery.release(delay_seconds=_UNKEPT_DELAY_SECONDS)
             raise RaftqError(f"{delivery.queue} keeps no dead letters: `raftq cluster` must show machine version 26")
         return current
 
