@@ -3,6 +3,7 @@
 import threading
 from concurrent.futures import Future
 from contextvars import ContextVar
+from typing import Annotated
 
 import pydantic
 import pytest
@@ -153,6 +154,14 @@ async def test_a_result_that_nothing_wants_is_not_written_and_a_future_gives_its
 
 class Page[T](pydantic.BaseModel):
     items: list[T]
+
+
+TrimmedPage = Page[Annotated[str, pydantic.AfterValidator(lambda text: text.strip())]]
+
+
+def test_a_process_returns_a_generic_model_whose_arguments_cannot_be_pickled():
+    page = TrimmedPage(items=["a"])
+    assert safe_unpickle(pickle_result(page)) == page
 
 
 def test_a_process_returns_a_generic_model_whose_class_no_module_names():

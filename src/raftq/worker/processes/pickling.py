@@ -3,6 +3,7 @@
 import io
 import operator
 import pickle
+import sys
 from typing import Any
 
 from raftq.client.values.writing import encode_text_too, is_lazy_text
@@ -50,9 +51,13 @@ class _ResultPickler(pickle.Pickler):
 
         # pydantic gives `Page[int]` no name in its module if an annotation or a function has created that class.
         model = getattr(value, "__pydantic_generic_metadata__", None) if issubclass(type(value), type) else None
-        if model and model["origin"] is not None:
+        if model and model["origin"] is not None and not _has_name(value):
             return operator.getitem, (model["origin"], model["args"])
         return NotImplemented
+
+
+def _has_name(kind: type) -> bool:
+    return getattr(sys.modules.get(kind.__module__), kind.__qualname__, None) is kind
 
 
 def safe_unpickle(data: bytes) -> Any:
