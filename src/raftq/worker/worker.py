@@ -786,6 +786,12 @@ class Worker:
         if self._middlewares:
             refuse_middlewares(handler for binding in bindings for handler in binding.handlers)
 
+    def _run_lazy_imports(self, queues: Sequence[str]) -> None:
+        """`raftq worker` calls this before its event loop starts, since a module may run one at its import."""
+        for binding in self._bindings:
+            if not queues or binding.queue in queues:
+                binding.resolve()
+
     def _select_bindings(self, queues: Sequence[str]) -> list[QueueBinding]:
         if not self._bindings:
             raise ValueError(

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from raftq import Client, Worker
+from raftq.cli.workers.worker import run_worker
 from raftq.testing import Recorder
 
 needs_3_15 = pytest.mark.skipif(sys.version_info < (3, 15), reason="needs Python 3.15")
@@ -435,6 +436,7 @@ def test_the_recorder_works_beside_django_if_all_imports_are_lazy():
 import importlib
 import raftq
 from decimal import Decimal
+from raftq.cli.workers.worker import run_worker
 from raftq.testing import Recorder
 
 importlib.import_module("django.db.backends.signals")
@@ -556,3 +558,25 @@ def test_a_checkpoint_reads_the_type_of_a_cached_method_and_of_a_proxys_method(l
     jobs.job.enqueue()
     recorder.work(jobs.worker)
     assert jobs.got == [order()]
+
+
+def test_a_type_that_needs_a_missing_package_leaves_a_task_untyped(load, recorder):
+    task = """
+    class Library:
+        def __getattr__(self, name): import missing_package
+    library = Library()
+    @worker.task(result_seconds=60)
+    def job(address: library.Email) -> library.Email: got.append(address); return address
+    """
+    jobs = load(task)
+    job = jobs.job.enqueue("ada")
+    recorder.work(jobs.worker)
+    assert (jobs.got, job.result()) == (["ada"], "ada")
+
+
+@needs_3_15
+def test_the_command_runs_lazy_imports_before_its_event_loop(load):
+    models = "import asyncio\nasyncio.run(asyncio.sleep(0))\nraise KeyError('has run its own loop')"
+    jobs = load(LAZY, '@worker.task(queue="orders")\ndef job(order: Order): ...', models=models)
+    with pytest.raises(ImportError, match="has run its own loop"):
+        run_worker(jobs.worker, until_empty=True, queues=())

@@ -188,6 +188,7 @@ def worker(
 def run_worker(loaded: Worker, until_empty: bool, queues: tuple[str, ...]) -> None:
     """Run the worker in a new event loop. Raises Fatal, or the exception of a hook."""
     try:
+        loaded._run_lazy_imports(queues)
         runner = asyncio.Runner()
         runner.run(loaded.run(until_empty=until_empty, queues=queues))
         runner.run(cancel_other_tasks())

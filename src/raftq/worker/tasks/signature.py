@@ -160,7 +160,9 @@ class TaskSignature:
                 kind = Optional[kind]  # noqa: UP045 - not every annotation supports `|`
             return ValueType(tuple[kind, ...] if key == self._var_args else kind)  # type: ignore[valid-type]
         except Exception as error:  # an annotation is arbitrary code
-            if is_import_failure(error):  # the type exists, so the function must not get a value without it
+            # The type exists, so the function must not get a value without it. Only what a worker's start checks may
+            # raise here: a later error would repeat a finished job.
+            if is_import_failure(error) and has_pending_import(self._function):
                 raise
             return ValueType(why_untyped=str(error))
 
