@@ -51,13 +51,13 @@ from raftq.worker.jobs.handler_context import Middleware
 from raftq.worker.lifespan import Lifespan, LifespanDecorator, Lifespans
 from raftq.worker.metrics import DeliveryCounts
 from raftq.worker.options import HandlerOptions
-from raftq.worker.processes.messages import HandlerKey
 from raftq.worker.task_function import TaskDecorator, TaskFunction
 from raftq.worker.threads.thread_pool import name_of
 
 if TYPE_CHECKING:
     from raftq.worker.bulk.function_types import BulkDecorator
     from raftq.worker.declaring.schedules import DeclaredSchedules
+    from raftq.worker.processes.messages import HandlerKey
     from raftq.worker.processes.shared_state import SharedState
     from raftq.worker.processes.worker_import import ChildProgram, WorkerLocation
     from raftq.worker.running.run_loop import WorkerRun
@@ -758,7 +758,7 @@ class Worker:
         elif self.outbox is None:
             django_outbox.warn_if_not_set_up()
 
-    def child_program(self, _keys: Iterable[HandlerKey]) -> "ChildProgram":  # noqa: UP037 - for `inspect.signature`
+    def child_program(self, _keys: "Iterable[HandlerKey]") -> "ChildProgram":  # noqa: UP037 - for `inspect`
         """Return the handlers and hooks that a child process needs from this worker.
 
         `_keys` has the (queue, group keys) of the handlers that the child runs. Only subclasses use it.

@@ -5,14 +5,16 @@ tasks and the `Recorder` all follow `decide`.
 """
 
 from collections.abc import Callable, Mapping
-from typing import Any, Literal, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import is_rejection
 from raftq.client.pauses import asks_for_group_pause, requested_pause_seconds
 from raftq.worker.failures.retry_later import retry_request
 from raftq.worker.job_state import job_of
-from raftq.worker.processes.messages import Verdict
+
+if TYPE_CHECKING:
+    from raftq.worker.processes.messages import Verdict
 
 #: Maximum retry delay for a handler with `backoff_seconds`.
 BACKOFF_SECONDS_MAX = 3600.0
@@ -63,6 +65,8 @@ class Retries(NamedTuple):
 
     def judge(self, error: BaseException, delivery: Delivery) -> Verdict | None:
         """Apply the program's own rules to the original exception, in a handler process."""
+        from raftq.worker.processes.messages import Verdict  # a program that only enqueues does not need it
+
         if self.rule is None and self.backoff_rule is None:
             return None
 
@@ -75,6 +79,8 @@ class Retries(NamedTuple):
         request = retry_request(error)
         if request is not None and request.delay_seconds is not None:
             return request.delay_seconds
+        from raftq.worker.processes.messages import Verdict  # a program that only enqueues does not need it
+
         if (verdict := Verdict.of(error)) is not None:
             return verdict.delay_seconds
         return None if self.backoff_rule is None else self.backoff_rule(delivery.failures + 1, error)

@@ -30,7 +30,6 @@ from raftq.worker.failures.retry_later import raise_if_returned
 from raftq.worker.job_state import job_of
 from raftq.worker.jobs.handler_context import HandlerContext
 from raftq.worker.options import HandlerOptions
-from raftq.worker.processes.messages import JobResult
 from raftq.worker.threads.thread_pool import (
     Outcome,
     name_of,
@@ -43,6 +42,7 @@ if TYPE_CHECKING:
     from raftq.worker.failures.settings_cache import SettingsCache
     from raftq.worker.jobs.result_writer import ResultWriter
     from raftq.worker.jobs.settler import Settler
+    from raftq.worker.processes.messages import JobResult
     from raftq.worker.threads.held_thread import HeldThread
 
 _log = Log("raftq.worker")
@@ -215,7 +215,8 @@ class Handler:
 
     def failure_result(self, delivery: HandlerDelivery, error: BaseException) -> JobResult:
         """Return how a handler process reports this exception to the worker."""
-        from raftq.worker.processes.remote_errors import RemoteError  # few workers use processes
+        from raftq.worker.processes.messages import JobResult  # few workers use processes
+        from raftq.worker.processes.remote_errors import RemoteError
 
         return JobResult(failure=RemoteError.of(error), verdict=self.retries.judge(error, delivery))
 
