@@ -17,7 +17,10 @@ def beside_gevent():
 
     async def other_greenlet():
         gevent.spawn(request).get()  # a task is running meanwhile
-        await asyncio.to_thread(request)
+        call = asyncio.ensure_future(asyncio.to_thread(request))
+        while not call.done():  # under gevent, the end of a thread does not wake the loop, also without raftq
+            await asyncio.sleep(0.01)
+        await call
 
     gevent.spawn(request).get()
     gevent.spawn(asyncio.run, other_greenlet()).get()

@@ -10,6 +10,7 @@ import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, cast
@@ -70,4 +71,13 @@ def _in_own_thread[T](lookup: Callable[[], T]) -> asyncio.Future[T]:
         threading.Thread(target=work, name="raftq-dns", daemon=True).start()
     except RuntimeError:  # the process is at its limit of threads, or the interpreter is shutting down
         work()
-    return asyncio.wrap_future(future)
+
+    waiter = asyncio.wrap_future(future)
+    future.add_done_callback(lambda _: _wake(waiter.get_loop()))
+    return waiter
+
+
+def _wake(loop: asyncio.AbstractEventLoop) -> None:
+    """Under gevent, the lookup runs in a greenlet of the loop's own thread. asyncio then takes the loop for awake."""
+    with suppress(RuntimeError):  # the loop is closed
+        loop.call_soon_threadsafe(lambda: None)
