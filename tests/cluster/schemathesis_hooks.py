@@ -109,8 +109,11 @@ def _complete(case: Any) -> None:
         for grant in case.body["grants"]:
             if grant["scope"] == "backup":
                 grant["names"] = case.body["namespace"] = "*"
+    elif isinstance(case.body, dict) and case.body.get("repair") is not None and case.body.get("source") is None:
+        case.body["source"] = "a"
     elif case.operation.label == "POST /v1/queues/{queue}/resume" and isinstance(case.body, dict):
         if case.body.get("failed_message") is not None:
+            case.body["failed_message"] = "1-0-1"
             case.body["skip_failed"] = True
         if case.body.get("skip_failed") and case.body.get("group") is None:
             case.body["group"] = "a"
