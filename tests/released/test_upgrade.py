@@ -225,7 +225,7 @@ def test_a_cluster_with_an_absent_member_upgrades_node_by_node(old: Installation
 @pytest.mark.extended
 @pytest.mark.parametrize("old", [OLDER[0], OLDER[-1]], indirect=True)
 def test_a_new_node_among_older_ones_is_refused_and_the_previous_release_opens_its_folder(
-    old: Installation, nodes: Nodes, tmp_path: Path
+    old: Installation, nodes: Nodes, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     nodes.stop("n1")
     nodes.start("n1", Installation(ROOT, tmp_path / "new"))
@@ -235,5 +235,13 @@ def test_a_new_node_among_older_ones_is_refused_and_the_previous_release_opens_i
     assert not ask("GET", f"{nodes.urls['n1']}/v1/cluster").json()["ready"]
     fill(old, nodes)
 
-    restart(nodes, "n1", install(NEWEST, tmp_path))
+    if request.node.callspec.params["old"] == OLDER[-1]:
+        restart(nodes, "n1", install(NEWEST, tmp_path))
+    else:  # the previous release refuses these nodes too
+        previous = install(NEWEST, tmp_path)
+        for node in NODES:
+            nodes.stop(node)
+        for node in NODES:
+            nodes.start(node, previous)
+        nodes.wait_until_ready()
     assert drain(nodes) == list(range(10, 30))
