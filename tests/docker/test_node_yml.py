@@ -52,7 +52,7 @@ class Machines:
     def __init__(self, shell: Shell, built: Composed, addresses: dict[str, str]) -> None:
         self.shell = shell
         self.addresses = addresses
-        self._built = built
+        self.base_image = built.base_image
 
     def folder(self, node: str) -> Path:
         return self.shell.home / "machines" / self.addresses[node]
@@ -67,7 +67,7 @@ class Machines:
         """Run `script` on the node's machine, with the test's image names, and the machine's copy of node.yml."""
         script = script.replace("/path/to/raftq/deploy/compose/node.yml", "~/node.yml")
         script = re.sub(r"raftq:(\d)", rf"{IMAGE}:machine-\1", script)
-        script = script.replace("/path/to/raftq", f"--build-arg BASE_IMAGE={self._built.base_image} ~/clone")
+        script = script.replace("/path/to/raftq", f"--build-arg BASE_IMAGE={self.base_image} ~/clone")
         (self.shell.home / "script").write_text(script)
         return self.shell.run(f'ssh {self.addresses[node]} "$(cat ~/script)"')
 
@@ -202,8 +202,9 @@ def test_an_upgrade_from_the_newest_release_loses_nothing(machines: Machines, bu
     old = images.RELEASE
     release = machines.shell.home / "release"
     images.unpack_release(release)
-    base.prepare(release)
+    machines.base_image = base.prepare(release)
     machines.start(release)
+    machines.base_image = built.base_image
     machines.check_out(built.context)
     with machines.shell.load("upgrade"):
         for node in HOSTS:
