@@ -18,6 +18,7 @@ from raftq.api.diagnosis import (
     bootstrap_rules,
     certificate_rules,
     discard_rules,
+    full_dead_letter_rules,
     node_rules,
     quarantine_rules,
     queue_rules,
@@ -148,6 +149,7 @@ class CauseFinder:
                 has_leases = self._node.replica.stale().sums()["leased"] > 0
                 if has_leases or monotonic() - self._queue_findings_at >= _IDLE_CACHE_SECONDS:
                     self._queue_findings = await self._evaluate(list(self._queues.values()), outcomes, detailed=False)
+                    self._queue_findings += await self._find_full_dead_letters()
                     self._queue_findings_at = monotonic()
                 await self._refresh_batches()
                 self._findings = [
@@ -185,10 +187,18 @@ class CauseFinder:
             *(finding for finding in self._find_for_nodes() if node_rules.affects_every_queue(finding)),
             *(finding for name in names for finding in quarantine_rules.find_for_queue(view, name)),
             *discard_rules.find_late(view, self._node.replica.wall_ms(), keys),
+            *full_dead_letter_rules.find_for_sources(view, names),
+            *full_dead_letter_rules.find_for_dead_letter_queues(view, keys),
             *(finding for finding in await self._producers.find() if finding.key in names),
         ]
         outcomes = await self._outcomes.find_for_queues(names)
         return [*findings, *outcomes, *await self._evaluate(states, outcomes, detailed=True)]
+
+    async def _find_full_dead_letters(self) -> list[Finding]:
+        keys = [key for key in self._queues if full_dead_letter_rules.SUFFIX in key]
+        return await self._scanner.map_in_steps(
+            keys, lambda chunk: full_dead_letter_rules.find_for_dead_letter_queues(self._node.replica.stale(), chunk)
+        )
 
     def _find_for_nodes(self) -> list[Finding]:
         status = self._node.replica.status()

@@ -186,8 +186,10 @@ def from_refusal(reason: str, detail: str, queue: str) -> Problem:
             return Problem("too-large", f"{detail}.")
         case "full":
             name = queue.partition("/")[2]
-            what = f"The queue {name} is full: {detail}. Retry, lease and ack more, or raise the limit."
-            return Problem("queue-full", what, retry_after=1, queue=name, **refusal_fields(reason, detail))
+            fields = refusal_fields(reason, detail)
+            advice = full_dead_letters_advice(fields) or "Retry, lease and ack more, or raise the limit."
+            what = f"The queue {name} is full: {detail}. {advice}"
+            return Problem("queue-full", what, retry_after=1, queue=name, **fields)
     return Problem(
         "conflict", f"{detail or reason}. Nothing was changed.", reason=reason, **refusal_fields(reason, detail)
     )
@@ -209,7 +211,19 @@ def refusal_fields(reason: str, detail: str) -> dict[str, Any]:
         return {"batch_cancelled": True}
     if reason == "full" and (found := re.match(r"max_bytes is (\d+), the queue has \d+, and (\d+) ", detail)):
         return {"max_bytes": int(found[1]), "new_bytes": int(found[2])}
+    if reason == "full" and (found := re.match(r"its dead letters in (\S+) have ", detail)):
+        return {"dead_letter_queue": found[1]}
     return {}
+
+
+def full_dead_letters_advice(fields: dict[str, Any]) -> str | None:
+    """Return the advice for a refusal with these `refusal_fields`, if full dead letters are its cause.
+
+    It names no purge and no whole redrive. These would lose the job at which a strict group has stopped, or run jobs
+    that were skipped.
+    """
+    name = fields.get("dead_letter_queue")
+    return name and f"Give {name} a larger max_bytes of its own, or delete the dead letters that nobody needs."
 
 
 def unknown(kind: str, key: str) -> Problem:

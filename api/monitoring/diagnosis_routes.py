@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 from msgspec import UNSET, Raw, UnsetType
 
+from raftq.api.diagnosis import largest_queues
 from raftq.api.diagnosis.cause_history import PastCause, condense, to_past_cause
 from raftq.api.diagnosis.cause_types import TEMPLATES, Cause, CauseType, Finding
 from raftq.api.diagnosis.metrics_summary import CauseLabels, to_labels
@@ -90,7 +91,7 @@ async def of_all(ctx: RequestContext) -> Response:
         if data is None
         else msgspec.msgpack.decode(data, type=list[Cause])
     )
-    response = CauseList(causes=causes)
+    response = CauseList(causes=await largest_queues.add_to(ctx, causes))
     if not causes:
         with suppress(NotLeader):  # a follower that cannot read its tables still passes on the leader's response
             keys = IncidentReads(ctx.node.replica.stale()).queues_with_failures()
@@ -111,6 +112,7 @@ async def of_queue(ctx: RequestContext) -> Response:
         else msgspec.msgpack.decode(data, type=list[Finding])
     )
     causes = _visible_causes(ctx.node, identifiers.namespace(), ctx.token, findings)
+    causes = await largest_queues.add_to(ctx, causes)
     response = QueueCauses(causes=causes, muted=muted_types(ctx.node.replica.stale(), ctx.queue))
     if not causes:
         response.recent_failures = await _recent_failures(ctx, [ctx.queue])

@@ -56,6 +56,11 @@ def covers_all(token: TokenRecord, scope: Scope | None) -> bool:
     return any(grant.names == ALL and _includes(grant, scope) for grant in token.grants)
 
 
+def may_consume(token: TokenRecord) -> bool:
+    """Return whether the token has the scope `consume` on any name."""
+    return any(_includes(grant, "consume") for grant in token.grants)
+
+
 def covers_prefix(token: TokenRecord, prefix: str) -> bool:
     """Return whether the token has any scope on every name that begins with `prefix`."""
     return any(

@@ -10,7 +10,7 @@ from raftq.api.http.problems import Problem
 from raftq.api.http.request_schemas import EnqueueOperation
 from raftq.api.http.response_schemas import OperationResult, SettleResult, TransactionResponse
 from raftq.api.http.responses import Response
-from raftq.api.request import auth
+from raftq.api.request import auth, job_requests
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import confirm_version, downgrade_command, propose, request_key
 from raftq.api.request.reads import catch_up_for_targets, up_to_date_view
@@ -77,9 +77,22 @@ async def transact(ctx: RequestContext) -> Response:
     operations = [downgrade_command(ctx, item) for item in planned]
     command = commands.Transact(identifiers.namespace(), operations, request)
     reply, committed = await propose(ctx, command, replies.Transacted, "")
+    if _is_held_back(reply) and job_requests.is_from_job(ctx):
+        reply, committed = await propose(ctx, _as_accepted(command), replies.Transacted, "")
     if reply.failures:
         _refuse(plans, reply)
     return ctx.respond(TransactionResponse(_operation_results(plans, reply), committed.index))
+
+
+def _is_held_back(reply: replies.Transacted) -> bool:
+    """Return whether full dead letters have kept one of the operations from being applied."""
+    return any("dead_letter_queue" in problems.refusal_fields(item.reason, item.detail) for item in reply.failures)
+
+
+def _as_accepted(command: commands.Transact) -> commands.Transact:
+    enqueues = [item for item in command.operations if isinstance(item, commands.Enqueue)]
+    assert len(enqueues) == len(command.operations), "a transaction that settles a message is never held back"
+    return commands.Transact(command.namespace, [commands.as_accepted(item) for item in enqueues], command.request)
 
 
 def _request_key(ctx: RequestContext, payload: request_schemas.TransactionRequest) -> commands.RequestKey | None:
@@ -212,7 +225,8 @@ def _refuse(plans: list[_PlannedOperation], reply: replies.Transacted) -> NoRetu
     which = ", ".join(map(str, refused))
     position, command = proposed[reply.failures[0].operation]
     is_gone = any(operation["type"] == "gone" for operation in refused.values())
-    advice = "Leave them out, or lease again." if is_gone else "Change them, or leave them out."
+    usual_advice = "Leave them out, or lease again." if is_gone else "Change them, or leave them out."
+    advice = problems.full_dead_letters_advice(refused[position]) or usual_advice
     detail = (
         f"Nothing was done: operations {which} (counted from 0) cannot be done. {advice} "
         f"Operation {position}, on the queue {identifiers.queue_name(command.queue)}: {refused[position]['detail']}"

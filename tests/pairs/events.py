@@ -11,7 +11,7 @@ from unittest import mock
 import pytest
 import tomlkit
 
-from raftq import DeadLetter, Grant, Message, NewMessage, NextMessage, Refused
+from raftq import DeadLetter, Enqueue, Grant, Message, NewMessage, NextMessage, Refused
 from raftq.cli.check.scan import check_workers
 from raftq.node.local.polling import wait_until
 from raftq.worker.failures import queue_setup, unfit_jobs
@@ -86,6 +86,21 @@ def redrive(scenario: Scenario, queue: str) -> None:
 def reject_and_redrive(scenario: Scenario, queue: str) -> None:
     reject(scenario, queue)
     redrive(scenario, queue)
+
+
+def fill_dead_letters_and_redrive(scenario: Scenario, queue: str) -> None:
+    """A producer is refused, and the redrive is not."""
+    reject(scenario, queue)
+    if not scenario.depth(scenario.dead):
+        return
+
+    limit = scenario.root.queue_settings(scenario.dead)["max_bytes"]
+    scenario.admin.change_queue(scenario.dead, {"max_bytes": 1})
+    messages = [NewMessage(body="refused", group=letter.group) for letter in scenario.admin.find(scenario.dead)]
+    with pytest.raises(Refused, match=f"its dead letters in {scenario.dead}"):
+        scenario.admin.transact([Enqueue(scenario.queue, messages[:1])])
+    redrive(scenario, queue)
+    scenario.admin.change_queue(scenario.dead, {"max_bytes": limit})
 
 
 def reject_find_and_redrive(scenario: Scenario, queue: str) -> None:
@@ -435,6 +450,7 @@ FAILURE = {
     "redrive": Steps(second=reject_and_redrive),
     "retry_on": Steps(second=reject_find_and_redrive),
     "edit": Steps(second=reject_and_edit),
+    "full dead letters": Steps(second=fill_dead_letters_and_redrive),
     "event hits dead letters": Steps(reject, redrive),
 }
 EVENT = {

@@ -122,6 +122,7 @@ INEXPRESSIBLE = [
     "handler=Recorder, queue=fair|partitioned|ordered partitions|no dedup window|SQS FIFO",
     "handler=Recorder, event=*",
     "handler=Recorder, failure=lease compared with holds|lone attempt|redrive|retry_on|edit|event hits dead letters",
+    "handler=Recorder, failure=full dead letters",
     "handler=Recorder, meanwhile=worker|waiting poll|waiting consumer|check|export + apply|raised limit",
 ]
 

@@ -124,7 +124,7 @@ def _check_error_callbacks(scenario: Scenario) -> None:
     """Each rejected job is named once. A purge or a deletion sends no callback."""
     named = {failed and tuple(failed) for failed in scenario.calls("error")}
     is_replay = scenario.rows["event"].endswith("replay")
-    were_replayed = is_replay and scenario.rows["failure"] in ("redrive", "retry_on", "edit")
+    were_replayed = is_replay and scenario.rows["failure"] in ("redrive", "retry_on", "edit", "full dead letters")
     ids = [] if were_replayed else scenario.rejected_ids  # a replay does not copy error callbacks
     expect(
         "failed jobs",

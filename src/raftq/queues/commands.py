@@ -20,6 +20,7 @@ from raftq.queues.enqueue import Enqueue
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.expiry import Expire, ExpireTimers
 from raftq.queues.features import partition_routing
+from raftq.queues.features.accepted_work import EnqueueAccepted, EnqueuePlainAccepted, as_accepted
 from raftq.queues.features.archive_options import ForgetArchive, SetArchiveMode
 from raftq.queues.features.attempts import Attempt, CheckAttempts
 from raftq.queues.features.backups import ExpectNightlyBackups, RecordBackup

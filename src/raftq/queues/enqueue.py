@@ -5,9 +5,9 @@ single messages need attention, for example duplicates. A command is validated c
 """
 
 from collections.abc import Callable
-from typing import Final
+from typing import ClassVar, Final
 
-from raftq.queues import dedup, keys, message_format
+from raftq.queues import dead_letter_limit, dedup, keys, message_format
 from raftq.queues.command_base import (
     Effect,
     QueueCommand,
@@ -37,6 +37,9 @@ _PARTITIONS_PER_NAME_WEIGHT: Final = 8
 
 
 class Enqueue(QueueCommand, tag=1):
+    #: False for the variants in `features/accepted_work.py`.
+    is_from_producer: ClassVar[bool] = True
+
     queue: QueueKey
     parts: list[EnqueuePart]
     request: RequestKey | None = None
@@ -135,7 +138,7 @@ def enqueue(state: State, meta: Meta, command: Enqueue) -> tuple[Enqueued | Refu
         queue = state.queues.create(command.queue, DEFAULTS, meta.index)
         if queue is None:
             return too_many_queues(state), []
-    refusal = check_new_messages(state, meta, queue, command.parts, counts)
+    refusal = check_new_messages(state, meta, queue, command.parts, counts, command.is_from_producer)
     if refusal is not None:
         return refusal, []
     leasable_before = queue.leasable
@@ -164,16 +167,28 @@ def malformed(counts: list[int]) -> Refused:
 
 
 def check_new_messages(
-    state: State, meta: Meta, queue: QueueRecord, parts: list[EnqueuePart], counts: list[int]
+    state: State, meta: Meta, queue: QueueRecord, parts: list[EnqueuePart], counts: list[int], is_from_producer: bool
 ) -> Refused | None:
-    """Return a refusal if the messages of a producer would break the queue's order, or exceed its limits."""
+    """Return a refusal if the messages would break the queue's order, or exceed its limits.
+
+    The messages of a producer are also refused while the queue's dead letters are full, unless all are duplicates.
+    """
     for part in parts:
         if part.priority or part.delay_ms or part.replace_keys:
             for feature in state.hooks.by_queue[queue.number]:
                 if (refusal := feature.validate_order(queue, parts)) is not None:
                     return Refused(*refusal)
             break
-    return check_limits(state, meta, queue, parts, counts)
+
+    refusal_for_size = check_limits(state, meta, queue, parts, counts)
+    if refusal_for_size is not None or not is_from_producer:
+        return refusal_for_size
+
+    dead_letters = dead_letter_limit.find_full(state, queue, state.queues.get)
+    if dead_letters is None:
+        return None
+    new_count, _ = _new_amounts(state, meta, queue, parts, counts)
+    return Refused("full", dead_letters.describe()) if new_count else None
 
 
 def check_limits(
@@ -186,7 +201,22 @@ def check_limits(
     settings = queue.settings
     if settings.max_messages is None and settings.max_bytes is None:
         return None
+
     count = queue.ready + queue.leased + queue.delayed
+    new_count, new_bytes = _new_amounts(state, meta, queue, parts, counts)
+    for name, current, new, maximum in (
+        ("max_messages", count, new_count, settings.max_messages),
+        ("max_bytes", queue.bytes, new_bytes, settings.max_bytes),
+    ):
+        if new and maximum is not None and current + new > maximum:
+            return Refused("full", f"{name} is {maximum}, the queue has {current}, and {new} more would come")
+    return None
+
+
+def _new_amounts(
+    state: State, meta: Meta, queue: QueueRecord, parts: list[EnqueuePart], counts: list[int]
+) -> tuple[int, int]:
+    """Return the number and the bytes of the messages that are no duplicates."""
     new_count = new_bytes = 0
     seen: set[str] = set()
     for part, parts_count in zip(parts, counts, strict=True):
@@ -202,13 +232,7 @@ def check_limits(
                 seen.add(dedup_id)
             new_count += 1
             new_bytes += message_format.plain_size(message)
-    for name, current, new, maximum in (
-        ("max_messages", count, new_count, settings.max_messages),
-        ("max_bytes", queue.bytes, new_bytes, settings.max_bytes),
-    ):
-        if new and maximum is not None and current + new > maximum:
-            return Refused("full", f"{name} is {maximum}, the queue has {current}, and {new} more would come")
-    return None
+    return new_count, new_bytes
 
 
 def store(

@@ -8,7 +8,7 @@ DESIGN.md. The lines of released versions never change, and none is added to the
 from typing import Final
 
 #: The highest machine version that this code supports. A node that meets a higher one stops.
-VERSION_MAX: Final = 26
+VERSION_MAX: Final = 27
 #: The lowest machine version at which this code serves clients: that of the previous release. Lower versions are only
 #: replayed. A leader's first command raises the cluster to this version, and a peer without it is refused.
 VERSION_MIN: Final = 26
@@ -304,3 +304,6 @@ STRICT_ORDER: Final = 26
 
 #: The delivery of a batch's part says whether a next step gets its result.
 PASSED_PART_RESULTS: Final = 26
+
+#: A queue refuses producers while its own `QUEUE.dead` is full. Before, that queue grew without a limit.
+FULL_DEAD_LETTERS: Final = 27

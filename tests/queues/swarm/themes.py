@@ -65,7 +65,9 @@ _REPAIRS = Theme(
     ),
     {"replace keys": 0.7, "dedup ids": 0.5, "held ids": 0.2},
 )
-_IMPLICIT_QUEUES = Theme({c.Reject: 5, c.DefineQueueWithOptions: 5}, {"no dead letters": 0.95, "retention": 0.6})
+_IMPLICIT_QUEUES = Theme(
+    {c.Reject: 5, c.DefineQueueWithOptions: 5}, {"no dead letters": 0.95, "retention": 0.6, "max_bytes": 0.5}
+)
 _LEDGERS = Theme(
     {c.DefineQueueWithOptions: 3, c.Reject: 6, c.Redrive: 4, c.ManageMessages: 3, c.EditMessage: 3, c.LeaseBy: 2},
     {"strict order": 0.8, "no group limit": 0.6, "no group": 0.1, "queue delay": 0, "no dead letters": 0.2},

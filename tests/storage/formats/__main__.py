@@ -219,6 +219,7 @@ class Story:
         await self._kept_lone_attempt()
         await self._expiry_reason()
         await self._single_starts()
+        await self._full_dead_letters()
         await self._paused_groups()
         await self._stopped_groups()
         await self._revoked_attempts()
@@ -962,6 +963,19 @@ class Story:
         options = [AppliedOption(_raw(commands.CopiedProgress(b"1")))]
         copy = name, [_part("copy")], RequestKey("started", MINUTE_MS), False, options, origins, name, True, originals
         await self._do(commands.EnqueueStartedRepair(*copy, [0]))
+
+    async def _full_dead_letters(self) -> None:
+        """A queue that refuses its producer, and takes what running jobs send."""
+        name = "default/uploads"
+        await self._do(DefineQueue(f"{name}.dead", QueueSettings(max_bytes=1)))
+        await self._do(Enqueue(name, [_part("failed")]))
+        leased = await self._do(Lease(name, 1))
+        await self._do(commands.Reject(name, leased.queue_number, [Slots(leased.lease_id, [0])]))
+
+        await self._do(commands.Transact("default", [Enqueue(name, [_part("refused")])]))
+        for kind in Enqueue, commands.EnqueueWithOptions:
+            retry = kind(name, [_part("retry")], RequestKey("retry", MINUTE_MS), auto_create=False)
+            await self._do(commands.as_accepted(retry))
 
     async def _tracebacks(self) -> None:
         """Two dead letters that say where their jobs failed."""

@@ -14,7 +14,7 @@ from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
 from raftq.chaos.simulation.reference.queue_model.signals import wake_if_signalled
 from raftq.chaos.simulation.reference.queue_state import Message, MessageId, Queue, size_of
-from raftq.queues import commands, message_format
+from raftq.queues import commands, message_format, retries, versions
 from raftq.queues.commands import Enqueue, EnqueuePart, InBatch, QueueSettings, Waits
 from raftq.queues.features import message_options, redrives
 from raftq.queues.features.message_history import Move
@@ -23,15 +23,31 @@ from raftq.queues.replies import Enqueued, Refused
 from raftq.replication.state_machine import Meta
 
 
-def check_new_messages(model: ModelState, parts: list[EnqueuePart], queue: Queue) -> Refused | None:
-    return strict_order.check_order(model, queue.key, parts) or check_limits(model, parts, queue)
+def check_new_messages(
+    model: ModelState, parts: list[EnqueuePart], queue: Queue, *, is_from_producer: bool = True
+) -> Refused | None:
+    if refusal := strict_order.check_order(model, queue.key, parts) or check_limits(model, parts, queue):
+        return refusal
+    is_held_back = is_from_producer and _has_full_dead_letters(model, queue)
+    return Refused("full") if is_held_back and _new_sizes(model, parts, queue) else None
 
 
-def check_limits(model: ModelState, parts: list[EnqueuePart], queue: Queue) -> Refused | None:
-    """Return a refusal if the new messages, without duplicates, would exceed the queue's `max_messages` or
-    `max_bytes`.
-    """
-    settings = queue.settings
+def _has_full_dead_letters(model: ModelState, queue: Queue) -> bool:
+    own_key = retries.implicit_key(model.whole_key(queue.key))
+    has_used_own = queue.counts["dead_lettered"] and model.dead_letters_to(queue) == own_key
+    if model.version < versions.FULL_DEAD_LETTERS or not has_used_own:
+        return False
+
+    partitioned = model.partitioned.get(own_key)
+    dead = model.queues.get(own_key if partitioned is None else partitioned.keys[0])
+    if dead is None:
+        return False
+    limits = [limit for limit in (dead.settings.max_bytes, queue.settings.max_bytes) if limit]
+    return bool(limits) and size_of(dead.messages) >= limits[0]
+
+
+def _new_sizes(model: ModelState, parts: list[EnqueuePart], queue: Queue) -> list[int]:
+    """Return the size of each message that is no duplicate."""
     sizes = list[int]()
     known = set[str]()
     for _, part in queue_state.split_into_singles(parts):
@@ -39,6 +55,15 @@ def check_limits(model: ModelState, parts: list[EnqueuePart], queue: Queue) -> R
         if dedup_id is None or (dedup_id not in known and find_duplicate(model, queue, dedup_id) is None):
             sizes.append(message_format.plain_size(message_format.unpack(part.blob)[0]))
         known |= {dedup_id} if dedup_id is not None and dedup_applies(queue, dedup_id) else set()
+    return sizes
+
+
+def check_limits(model: ModelState, parts: list[EnqueuePart], queue: Queue) -> Refused | None:
+    """Return a refusal if the new messages, without duplicates, would exceed the queue's `max_messages` or
+    `max_bytes`.
+    """
+    settings = queue.settings
+    sizes = _new_sizes(model, parts, queue)
     most = settings.max_messages, settings.max_bytes
     has = len(queue.messages), size_of(queue.messages)
     for limit, before, new in zip(most, has, (len(sizes), sum(sizes)), strict=True):

@@ -130,8 +130,9 @@ class Model(ModelState):
         if request is None:
             return apply_with_quarantines(self, meta, command)
         kind = next((base for base in _BASE_COMMANDS if isinstance(command, base)), type(command))
-        if isinstance(command, commands.EnqueueCopies):
-            kind = Enqueue if isinstance(command, commands.EnqueuePlainCopies) else commands.EnqueueWithOptions
+        if isinstance(command, commands.EnqueueCopies | commands.EnqueueAccepted):
+            is_plain = isinstance(command, commands.EnqueuePlainCopies | commands.EnqueuePlainAccepted)
+            kind = Enqueue if is_plain else commands.EnqueueWithOptions
         request_id = request.id
         if isinstance(command, commands.Transact):
             request_id = f"{command.namespace}\0{request_id}"
@@ -196,7 +197,7 @@ class Model(ModelState):
         owner = self.partitioned.get(command.queue) or self.queues.get(command.queue)
         return None if owner is None else owner.requests
 
-    def dispatch(self, meta: Meta, command: Any) -> Reply:
+    def dispatch(self, meta: Meta, command: Any, *, is_tick: bool = False) -> Reply:
         match command:
             case _ if type(command) in VARIANTS.values() and self.version < command.since:
                 return self._refuse_early_variant(command)
@@ -233,7 +234,9 @@ class Model(ModelState):
                     return TOO_EARLY
                 if refused := check_options(self, command):
                     return refused
-                return Refused("unknown_topic") if topic is None else publish(self, meta, command, topic)
+                if topic is None:
+                    return Refused("unknown_topic")
+                return publish(self, meta, command, topic, is_from_producer=not is_tick)
             case commands.DefineSchedule() | commands.DeleteSchedule() | commands.Tick():
                 return apply_to_schedule(self, meta, command)
             case commands.PauseSchedule() | commands.ResumeSchedule():
@@ -312,7 +315,9 @@ class Model(ModelState):
     def apply_to_queue(self, meta: Meta, command: Any, queue: Queue) -> Reply:
         match command:
             case Enqueue():
-                return check_new_messages(self, command.parts, queue) or store_with_options(self, meta, command, queue)
+                is_from_producer = not isinstance(command, commands.EnqueueAccepted)
+                refusal = check_new_messages(self, command.parts, queue, is_from_producer=is_from_producer)
+                return refusal or store_with_options(self, meta, command, queue)
             case commands.EnqueueSingles():
                 return coalesced.enqueue_one_by_one(self, meta, command, queue)
             case commands.LeaseSingles():

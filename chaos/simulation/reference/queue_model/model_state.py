@@ -107,7 +107,7 @@ class ModelState(ABC):
         """Apply any command, or return its cached reply."""
 
     @abstractmethod
-    def dispatch(self, meta: Meta, command: Any) -> Reply:
+    def dispatch(self, meta: Meta, command: Any, *, is_tick: bool = False) -> Reply:
         """Apply any command, without consulting the reply cache."""
 
     @abstractmethod

@@ -121,6 +121,7 @@ def _enqueue_tick(
         definition.part, blob=message_format.pack([message_format.with_attributes(data, attributes)])
     )
     if definition.topic is not None:
-        return model.dispatch(meta, commands.Publish(definition.topic, [part]))
+        return model.dispatch(meta, commands.Publish(definition.topic, [part]), is_tick=True)
     assert definition.queue is not None
-    return model.dispatch(meta, Enqueue(model.receiver(definition.queue), [part], auto_create=True))
+    kind = commands.EnqueuePlainAccepted if model.version >= versions.FULL_DEAD_LETTERS else Enqueue
+    return model.dispatch(meta, kind(model.receiver(definition.queue), [part], auto_create=True))

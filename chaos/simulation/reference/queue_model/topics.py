@@ -153,7 +153,7 @@ def _lacks_matches(model: ModelState, command: commands.PublishMatched, topic: T
     return False
 
 
-def publish(model: ModelState, meta: Meta, command: commands.Publish, topic: Topic) -> Reply:
+def publish(model: ModelState, meta: Meta, command: commands.Publish, topic: Topic, *, is_from_producer: bool) -> Reply:
     """Enqueue into each subscribed queue the messages that its filter matches, each message as a separate
     `EnqueuePart`.
     """
@@ -219,7 +219,7 @@ def publish(model: ModelState, meta: Meta, command: commands.Publish, topic: Top
         return Refused("too_large")
     for queue, _, _ in plan:
         whole = [part for target, _, parts in plan if target is queue for part in parts]
-        if refusal := check_new_messages(model, whole, queue):
+        if refusal := check_new_messages(model, whole, queue, is_from_producer=is_from_producer):
             return Refused(refusal.reason, queue=queue.key)
     stored = [0] * len(singles)
     duplicates = [0] * len(singles)

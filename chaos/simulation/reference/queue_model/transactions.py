@@ -40,8 +40,9 @@ def transact_partitioned(model: ModelState, meta: Meta, command: commands.Transa
         elif isinstance(operation, Enqueue):
             shares, uses_round_robin = partitioned.split(operation.parts, turns[operation.queue])
             turns[operation.queue] = (turns[operation.queue] + uses_round_robin) % len(partitioned.keys)
+            kind = commands.EnqueuePlainAccepted if isinstance(operation, commands.EnqueueAccepted) else Enqueue
             more = [
-                (Enqueue(key, [part for _, part in share], auto_create=False), [position for position, _ in share])
+                (kind(key, [part for _, part in share], auto_create=False), [position for position, _ in share])
                 for key, share in shares.items()
             ]
         else:
@@ -148,10 +149,14 @@ def _operation_failures(model: ModelState, command: commands.Transact) -> list[O
 
 def _full_queue_failures(model: ModelState, command: commands.Transact) -> list[OperationFailure]:
     enqueues = [(at, operation) for at, operation in enumerate(command.operations) if isinstance(operation, Enqueue)]
+    settles = len(enqueues) < len(command.operations)
+    is_accepted = settles or any(isinstance(enqueue, commands.EnqueueAccepted) for _, enqueue in enqueues)
     failures = []
     for at, enqueue in enqueues:
         together = [part for _, operation in enqueues if operation.queue == enqueue.queue for part in operation.parts]
         queue = model.queues.get(enqueue.queue)
-        if queue is not None and (refusal := check_new_messages(model, together, queue)):
+        if queue is not None and (
+            refusal := check_new_messages(model, together, queue, is_from_producer=not is_accepted)
+        ):
             failures.append(OperationFailure(at, refusal.reason))
     return failures

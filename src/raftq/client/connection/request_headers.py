@@ -1,6 +1,7 @@
 """The headers of a client's requests."""
 
 from collections.abc import Mapping
+from contextvars import ContextVar
 
 from raftq import __version__
 from raftq.client.connection.api_request import MSGPACK, ApiRequest
@@ -21,6 +22,10 @@ from raftq.requests import PREFER_JSON_TEXT
 FORWARD_HEADERS = {"Raftq-Forward": "proxy"}
 REQUEST_ID_HEADER = "Rq-Request-Id"
 BACKGROUND_HEADER = "Rq-Background"
+FROM_JOB_HEADER = "Rq-From-Job"
+
+#: True while a request is sent for a running job. Full dead letters then do not hold back its messages.
+is_from_job = ContextVar("is_from_job", default=False)
 
 
 class RequestHeaders:
@@ -87,6 +92,8 @@ class RequestHeaders:
                 headers[REQUEST_ID_HEADER] = request.header_request_id
             if request.is_background:
                 headers[BACKGROUND_HEADER] = "1"
+        if is_from_job.get():
+            headers[FROM_JOB_HEADER] = "1"
         if (budget := current_budget.get()) is not None:
             headers |= budget.headers()
         if forwards:

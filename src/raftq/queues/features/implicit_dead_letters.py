@@ -9,8 +9,9 @@ Invariant: while a source exists, the `Inheritance` of its implicit queue has th
 
 from typing import override
 
-from raftq.queues import keys, leases, retries
+from raftq.queues import dead_letter_limit, keys, leases, retries
 from raftq.queues.command_base import Refused
+from raftq.queues.dead_letter_limit import FullDeadLetters
 from raftq.queues.hooks import Feature
 from raftq.queues.inherited_retention import Inheritance
 from raftq.queues.reads import Reads
@@ -94,6 +95,12 @@ class DeadLetterReads(Reads):
         """
         settings = settings or self.settings(key)
         return None if settings is None else retries.dead_letter_key(self._state, key, settings)
+
+    def full_dead_letters(self, key: str) -> FullDeadLetters | None:
+        """Return the figures of `QUEUE.dead`, if it holds back the producers of the queue or of one partition."""
+        state = self._state
+        found = (dead_letter_limit.find_full(state, queue, state.queues.peek) for queue in self._queue_records(key))
+        return next(filter(None, found), None)
 
     def size_refusal(self, command: leases.Nack | leases.Release | leases.Reject) -> Refused | None:
         """Return the refusal that the command would get now for the size of its dead letters, or None."""

@@ -16,6 +16,7 @@ from raftq.queues.command_base import Effect, Refused
 from raftq.queues.enqueue import Enqueue, Enqueued, count_per_part, in_request_order, subset
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.features import message_options, transactions
+from raftq.queues.features.accepted_work import EnqueueAccepted, EnqueuePlainAccepted
 from raftq.queues.features.message_options import EnqueueWithOptions
 from raftq.queues.features.partitions import PARTITIONED_HANDLERS, PartitionedRecord, Partitions
 from raftq.queues.features.transactions import Operation, OperationFailure, Transact, Transacted
@@ -159,8 +160,9 @@ def _translate(state: State, operation: Operation, turns: dict[str, int]) -> _Tr
     if used_round_robin:
         turns[record.key] = (turn + 1) % record.count
     keys = record.partitions
+    kind = Enqueue if operation.is_from_producer else EnqueuePlainAccepted
     enqueues = [
-        Enqueue(keys[partition_slice.partition], partition_slice.parts, None, auto_create=False)
+        kind(keys[partition_slice.partition], partition_slice.parts, None, auto_create=False)
         for partition_slice in found
     ]
     return _Translation([*enqueues], found)
@@ -213,4 +215,5 @@ def _merge_enqueue_replies(
 
 
 PARTITIONED_HANDLERS[Enqueue] = PARTITIONED_HANDLERS[EnqueueWithOptions] = enqueue
+PARTITIONED_HANDLERS[EnqueueAccepted] = PARTITIONED_HANDLERS[EnqueuePlainAccepted] = enqueue
 PARTITIONED_HANDLERS[Transact] = transact

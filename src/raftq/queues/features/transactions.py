@@ -29,6 +29,7 @@ from raftq.queues.command_base import (
 from raftq.queues.enqueue import DEFAULTS, Enqueue, Enqueued, check_new_messages, count_per_part, malformed, store
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.features import message_options
+from raftq.queues.features.accepted_work import EnqueueAccepted, EnqueuePlainAccepted
 from raftq.queues.features.coalesced_jobs import AckSingles
 from raftq.queues.features.groups.fair_queues import NackToTail
 from raftq.queues.features.message_options import EnqueueWithOptions
@@ -48,6 +49,8 @@ else:
         [
             Enqueue,
             EnqueueWithOptions,
+            EnqueueAccepted,
+            EnqueuePlainAccepted,
             NackToTail,
             ReleaseAndPause,
             *(kind for kind in tagged_subclasses(Settle) if not issubclass(kind, Extend | AckSingles)),
@@ -262,8 +265,12 @@ class _Validator:
     def _validate_limits(self, operations: list[Operation]) -> list[OperationFailure | None]:
         """Check each queue's order and size limits against all its enqueues together.
 
-        A transaction on a full queue is refused even if it also acks messages of that queue.
+        A transaction on a full queue is refused even if it also acks messages of that queue. But one that settles
+        a message continues a job, so full dead letters do not hold it back.
         """
+        is_from_producer = all(
+            isinstance(operation, Enqueue) and operation.is_from_producer for operation in operations
+        )
         parts: dict[str, tuple[list[EnqueuePart], list[int]]] = {}
         for index, operation in enumerate(operations):
             if isinstance(operation, Enqueue):
@@ -275,7 +282,8 @@ class _Validator:
             queue = self._state.queues.get(key)
             refusal = None
             if queue is not None:
-                refusal = check_new_messages(self._state, self._meta, queue, queue_parts, count_per_part(queue_parts))
+                counts = count_per_part(queue_parts)
+                refusal = check_new_messages(self._state, self._meta, queue, queue_parts, counts, is_from_producer)
             if refusal is not None:
                 found += [OperationFailure(index, refusal.reason, refusal.detail) for index in indexes]
         return found

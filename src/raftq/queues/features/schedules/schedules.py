@@ -20,6 +20,7 @@ from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, hand
 from raftq.queues.enqueue import Enqueue, Enqueued, count_per_part, enqueue
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.features import partition_routing
+from raftq.queues.features.accepted_work import EnqueuePlainAccepted
 from raftq.queues.features.groups import order_checks
 from raftq.queues.features.pauses import Pause
 from raftq.queues.features.topics import publishing, topics
@@ -385,11 +386,12 @@ def _enqueue(
     definition = schedule.definition
     parts = [_with_tick_attributes(definition.part, schedule.key, number, at_ms)]
     if definition.topic is not None:
-        return publishing.publish(state, meta, Publish(definition.topic, parts))
+        return publishing.publish(state, meta, Publish(definition.topic, parts), is_from_producer=False)
     assert definition.queue is not None, schedule
     key = state.receiver_key(definition.queue)
     apply = partition_routing.enqueue if key in state.partitioned else enqueue
-    return apply(state, meta, Enqueue(key, parts))
+    kind = EnqueuePlainAccepted if state.cluster.version >= versions.FULL_DEAD_LETTERS else Enqueue
+    return apply(state, meta, kind(key, parts))
 
 
 def _is_duplicate(reply: Enqueued | Published) -> bool:

@@ -154,7 +154,9 @@ def _weight(state: State, command: Publish) -> int:
 
 
 @handles(Publish, PublishStripped, PublishWithOptions, PublishMatched, weight=_weight)
-def publish(state: State, meta: Meta, command: Publish) -> tuple[Published | Refused, list[Effect]]:
+def publish(
+    state: State, meta: Meta, command: Publish, is_from_producer: bool = True
+) -> tuple[Published | Refused, list[Effect]]:
     counts = count_per_part(command.parts)
     if 0 in counts:
         return malformed(counts), []
@@ -213,7 +215,7 @@ def publish(state: State, meta: Meta, command: Publish) -> tuple[Published | Ref
             copies.append(copy)
         elif copy.positions and record is not None and _split_by_partition(state, record, copy, copies):
             rotated.append(record)
-    reply, effects = _store(state, meta, command, topic.key, copies, sum(counts))
+    reply, effects = _store(state, meta, command, topic.key, copies, sum(counts), is_from_producer)
     for record in rotated if isinstance(reply, Published) else []:
         record.next_enqueue_partition = (record.next_enqueue_partition + 1) % record.count
         state.component(Partitions).put(record)
@@ -341,7 +343,7 @@ def _merge_by_queue(copies: list[_Copy]) -> Iterable[_Copy]:
 
 
 def _store(
-    state: State, meta: Meta, command: Publish, topic: str, copies: list[_Copy], count: int
+    state: State, meta: Meta, command: Publish, topic: str, copies: list[_Copy], count: int, is_from_producer: bool
 ) -> tuple[Published | Refused, list[Effect]]:
     scopes: dict[int, dedup_scopes.TwoScopes] = {}
     for index, copy in enumerate(copies):
@@ -349,7 +351,7 @@ def _store(
             scopes[index] = dedup_scopes.TwoScopes(state, meta, topic, copy.queue, copy.second_scope)
             copies[index] = copy._replace(parts=list(map(scopes[index].apply, copy.parts)))
     for merged in _merge_by_queue(copies):
-        refused = check_new_messages(state, meta, merged.queue, merged.parts, merged.counts)
+        refused = check_new_messages(state, meta, merged.queue, merged.parts, merged.counts, is_from_producer)
         if refused is not None:
             return Refused(refused.reason, refused.detail, merged.queue.key), []
     stored = [0] * count
