@@ -580,3 +580,15 @@ def test_the_command_runs_lazy_imports_before_its_event_loop(load):
     jobs = load(LAZY, '@worker.task(queue="orders")\ndef job(order: Order): ...', models=models)
     with pytest.raises(ImportError, match="has run its own loop"):
         run_worker(jobs.worker, until_empty=True, queues=())
+
+
+@needs_3_15
+def test_an_enqueue_raises_each_time_while_the_lazy_import_of_a_submodule_fails(load, recorder):
+    task = "@worker.task\ndef ship(order: shop.models.Order): ..."
+    jobs = load("lazy import shop.models", task, models="import missing_package")
+    for _ in range(2):
+        with pytest.raises(TypeError, match="cannot be sent"):
+            jobs.ship.enqueue({"total": "1.50"})
+
+    with pytest.raises(ImportError):
+        run_worker(jobs.worker, until_empty=True, queues=())

@@ -64,6 +64,7 @@ class TaskSignature:
     def __init__(self, name: str, function: Callable[..., Any], names: Mapping[str, Any]) -> None:
         self.name = name
         self._function = function
+        self._had_pending_import = False
         self._names = names
         self._globals = globals_of(function)
         self._signature = signature_of(function)
@@ -109,7 +110,7 @@ class TaskSignature:
                 f"nothing fills the first parameter of {self.name}: a task is a plain function, which gets the ids of "
                 "its objects. For the running job, call raftq.current_delivery()"
             )
-        if not has_pending_import(self._function):
+        if not self._has_lazy_imports():
             self._refuse_deliveries()
 
     def _refuse_deliveries(self) -> None:
@@ -128,9 +129,14 @@ class TaskSignature:
             return any(member in (Delivery, SyncDelivery) for member in members)
         return False
 
+    def _has_lazy_imports(self) -> bool:
+        """Once true, this stays true: `lazy import shop.orders` binds `shop` even if `shop.orders` then fails."""
+        self._had_pending_import = self._had_pending_import or has_pending_import(self._function)
+        return self._had_pending_import
+
     def run_lazy_imports(self) -> None:
         """Raises ImportError."""
-        if has_pending_import(self._function):
+        if self._has_lazy_imports():
             for key in (*self._signature.parameters, _RETURN):
                 self._type_of(key)
 
@@ -154,6 +160,7 @@ class TaskSignature:
         if parameter.annotation is Parameter.empty:
             return ValueType()
 
+        has_lazy_imports = self._has_lazy_imports()
         try:
             kind = resolve_annotation(self._function, parameter, self._names)
             if parameter.default is None and kind is not Any:  # as in `limit: int = None`
@@ -162,7 +169,7 @@ class TaskSignature:
         except Exception as error:  # an annotation is arbitrary code
             # The type exists, so the function must not get a value without it. Only what a worker's start checks may
             # raise here: a later error would repeat a finished job.
-            if is_import_failure(error) and has_pending_import(self._function):
+            if has_lazy_imports and is_import_failure(error):
                 raise
             return ValueType(why_untyped=str(error))
 
