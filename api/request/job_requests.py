@@ -10,9 +10,9 @@ from raftq.api.request.context import RequestContext
 
 
 def is_from_job(ctx: RequestContext) -> bool:
-    """Return whether the request says that a job has sent it, and its token could run a job.
+    return ctx.request.headers.get(headers.FROM_JOB) == "1" and may_run_jobs(ctx)
 
-    Such a token gains nothing: its transactions that settle a message pass too.
-    """
-    is_claimed = ctx.request.headers.get(headers.FROM_JOB) == "1"
-    return is_claimed and (ctx.token is None or grants.may_consume(ctx.token))
+
+def may_run_jobs(ctx: RequestContext) -> bool:
+    """A token that may consume gains nothing by a false claim: its transactions that settle a message pass too."""
+    return ctx.token is None or grants.may_consume(ctx.token)

@@ -4,11 +4,13 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftq.api.http import identifiers
+from raftq.api.http.problems import Problem
 from raftq.api.http.request_schemas import MessageRequest
+from raftq.api.request import job_requests
 from raftq.api.request.proposals import propose
 from raftq.api.request.reads import up_to_date_view
 from raftq.api.routes.messages.enqueue_blobs import compressed_parts
-from raftq.api.sqs import aws_identifiers, message_codec, shapes
+from raftq.api.sqs import aws_identifiers, celery_tasks, message_codec, shapes
 from raftq.api.sqs.batch_entries import check_entries, error_entries, prepare_entries
 from raftq.api.sqs.errors import SqsError, invalid, missing
 from raftq.api.sqs.message_codec import TRACE_ATTRIBUTE
@@ -97,7 +99,12 @@ async def _enqueue(request: SqsRequest, key: str, prepared: Sequence[_PreparedMe
     """Enqueue the messages. Return each message's id and, in a FIFO queue, its sequence number."""
     parts = compressed_parts(request.ctx, [entry.options for entry in prepared], [entry.packed for entry in prepared])
     command = commands.Enqueue(key, parts, request.idempotency_key(), auto_create=False)
-    reply, committed = await propose(request.ctx, command, replies.Enqueued, key)
+    try:
+        reply, committed = await propose(request.ctx, command, replies.Enqueued, key)
+    except Problem as problem:
+        if "dead_letter_queue" not in problem.fields or not _is_from_job(request, prepared):
+            raise
+        reply, committed = await propose(request.ctx, commands.as_accepted(command), replies.Enqueued, key)
     if reply.count != len(prepared):  # the reply to another call with this id, from before `versions.SDK_REQUESTS`
         command = commands.Enqueue(key, parts, auto_create=False)
         reply, committed = await propose(request.ctx, command, replies.Enqueued, key)
@@ -113,6 +120,11 @@ async def _enqueue(request: SqsRequest, key: str, prepared: Sequence[_PreparedMe
         sequence = aws_identifiers.sequence_number(queue_number, number) if key.endswith(FIFO_SUFFIX) else None
         sent.append((aws_identifiers.message_id(enqueued_at_ms or committed.wall_ms, queue_number, number), sequence))
     return sent
+
+
+def _is_from_job(request: SqsRequest, prepared: Sequence[_PreparedMessage]) -> bool:
+    bodies = (entry.params.MessageBody for entry in prepared)
+    return job_requests.may_run_jobs(request.ctx) and all(map(celery_tasks.is_sent_by_task, bodies))
 
 
 async def _read_metadata(request: SqsRequest, key: str, size: int) -> Metadata:

@@ -1,9 +1,15 @@
 """Full dead letters hold back the producers of a queue, but nothing that a running task sends."""
 
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
+from celery import signals
 from celery.app import trace
 from kombu import Exchange, Queue
 from kombu.exceptions import OperationalError
+
+from raftq.celery import broker
 
 ROUTES = {
     "default exchange": {},
@@ -12,7 +18,8 @@ ROUTES = {
 
 
 @pytest.fixture
-def held_back(site):
+def held_back(site, monkeypatch):
+    monkeypatch.setattr(broker, "_is_worker", threading.Event())
     queue = site.client.queue("celery")
     queue.enqueue("failed")
     site.client.reject("celery", [site.client.lease("celery")[0].receipt])
@@ -31,17 +38,22 @@ def test_a_running_task_sends_its_retry_its_next_step_and_other_tasks(held_back,
             raise task.retry(countdown=0)
         if action == "send":
             job.delay("nothing")
+        if action == "send from a thread":
+            with ThreadPoolExecutor() as threads:
+                threads.submit(job.delay, "nothing").result()
 
+    signals.worker_process_init.send(sender=None)
     tracer = trace.build_tracer(job.name, job, app=app)
-    for action, request in [("retry", {}), ("send", {}), ("nothing", {"callbacks": [job.si("nothing")]})]:
+    next_step = {"callbacks": [job.si("nothing")]}
+    for action, request in [("retry", {}), ("send", {}), ("send from a thread", {}), ("nothing", next_step)]:
         tracer("running", (action,), {}, request | {"id": "running", "delivery_info": {}})
 
-    assert held_back.tasks() == ["job"] * 3
+    assert held_back.tasks() == ["job"] * 4
 
 
-def test_the_workers_main_process_sends_the_error_callback_of_a_task_that_has_died(held_back):
-    held_back.app().send_task("on_error", parent_id="died")
-    assert held_back.tasks() == ["on_error"]
+def test_a_spawned_process_that_has_missed_the_workers_signals_sends_a_next_step(held_back):
+    held_back.app().send_task("next", parent_id="running")
+    assert held_back.tasks() == ["next"]
 
 
 def test_a_producer_is_held_back_even_in_a_direct_call_of_a_task(held_back):
