@@ -279,6 +279,9 @@ class CauseFinder:
             findings += await self._evaluate_chunk(
                 queues[start : start + QUEUES_PER_REQUEST], count_deadline, detailed=detailed
             )
+        findings = await self._scanner.map_in_steps(
+            findings, lambda chunk: full_dead_letter_rules.without_harmful_advice(self._node.replica.stale(), chunk)
+        )
         outages = {found.cause.type for found in self._find_for_nodes() if found.cause.headline}
         if outages & {"no-majority", "halted"}:
             return findings  # the cause of the cluster says why nothing finishes

@@ -99,6 +99,18 @@ async def test_the_cause_is_reported_although_the_queue_is_empty(
     assert [await causes(path) for path in paths] == [[], [], []]
 
 
+@pytest.mark.parametrize("path", ["/v1/causes", f"{QUEUE}.dead/causes"])
+async def test_no_cause_advises_to_purge_or_redrive_dead_letters_that_hold_back_a_queue(
+    client: Client, path: str
+) -> None:
+    await hold_back(client)
+    await client("PATCH", f"{QUEUE}.dead", {"max_bytes": 1})
+
+    causes = (await client("GET", path)).json["causes"]
+    assert [cause["type"] for cause in causes] == ["full-dead-letters", "dead-letters"]
+    assert not [word for word in ("purge", "redrive") if word in str(causes).lower()]
+
+
 @pytest.mark.parametrize("path", ["/v1/causes", "/v1/queues/small/causes"])
 async def test_the_cause_disk_names_the_largest_queues_that_the_token_may_see(client: Client, path: str) -> None:
     async def advice(headers: dict[str, str]) -> str:
