@@ -283,6 +283,8 @@ def _node_families() -> Iterator[Family]:
     yield Family("raftq_coalesced_acks_total", "counter", text, _coalesced(Ack))
     yield _gauge("raftq_requests_in_flight", "HTTP requests in progress.", lambda s: s.shared.counters.in_flight)
     yield _gauge("raftq_waiters", "Long polls that are waiting for a message.", lambda s: s.shared.waiters.waiting())
+    text = "Long polls that are waiting for a cancellation."
+    yield _gauge("raftq_cancellation_waiters", text, lambda s: s.shared.cancellations.waiting_requests)
     yield _gauge("raftq_connections", "Open client connections.", lambda s: s.shared.counters.connections)
     text = "Maximum number of connections: `connections_max`, or less if the system allows fewer open files."
     yield _gauge("raftq_connections_limit", text, lambda s: s.shared.node.limits.connections)

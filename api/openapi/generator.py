@@ -53,6 +53,7 @@ _WITH_REQUEST_ID_HEADER = (
 _NAMESPACED = (
     "/v1/queues",
     "/v1/jobs",
+    "/v1/cancellations",
     "/v1/topics",
     "/v1/transactions",
     "/v1/schedules",

@@ -54,7 +54,7 @@ class Permission(Enum):
 
 #: GET routes with these permissions do not allow HEAD, because they consume a message or open a WebSocket.
 _NO_HEAD = (Permission.CONSUME, Permission.EACH)
-_QUEUE_PATHS = ("/q/", "/v1/queues", "/v1/topics", "/v1/schedules", "/v1/batches")
+_QUEUE_PATHS = ("/q/", "/v1/queues", "/v1/topics", "/v1/schedules", "/v1/batches", "/v1/cancellations")
 #: An unknown path segment whose `difflib` similarity to a known one is at least this counts as a typo.
 _TYPO_SIMILARITY = 0.8
 #: Header in which a browser says whether a request comes from a page of the same origin, the same site or another site.

@@ -40,21 +40,23 @@ class CompletionWaiters:
             wake(future)
 
     @contextmanager
-    def watching(self, position: MessagePosition | str) -> Iterator[asyncio.Future[None]]:
-        """Yield a future that is done when the message completes.
+    def watching(self, *keys: MessagePosition | str) -> Iterator[asyncio.Future[None]]:
+        """Yield a future that is done when the message completes, or when one of the queues is woken.
 
         To miss no wake-up, check the message's state only inside the `with` block.
         """
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        futures = self._waiting.setdefault(position, set())
-        futures.add(future)
+        for key in keys:
+            self._waiting.setdefault(key, set()).add(future)
         try:
             yield future
         finally:
             future.cancel()
-            futures.discard(future)
-            if not futures:
-                self._waiting.pop(position, None)
+            for key in keys:
+                futures = self._waiting[key]
+                futures.discard(future)
+                if not futures:
+                    del self._waiting[key]
 
     def close(self) -> None:
         """Wake all waiting requests, because the node is shutting down."""

@@ -262,6 +262,7 @@ QUERIES = {
     "/v1/queues/{queue}/jobs/lookup": "dedup_id=d",
     "/v1/queues/{queue}/jobs/external": "external_id=d",
     "/v1/jobs/external": "external_id=d",
+    "/v1/cancellations": "wait=0.01&cursors=" + ",".join(f"q{number:05}:0" for number in range(500)),
     "/v1/queues/{queue}/groups": "limit=500",
     "/v1/queues/{queue}/history": "range=86400",
     "/v1/history": "range=86400",

@@ -19,6 +19,8 @@ PEEKED = {"state", "due_ms", "worker", "leased_at_ms", "released"}
 #: Type of the client, struct of the API, and the fields that only one of them has.
 PAIRS: list[tuple[Any, Any, set[str]]] = [
     (models.MoveStep, shown.MoveStep, set()),
+    (models.CancellationsByQueue, shown.CancellationsByQueue, set()),
+    (models.QueueCancellations, shown.QueueCancellations, set()),
     (models.NewMessage, request_schemas.MessageRequest, {"eta"}),
     (models.NextMessage, request_schemas.FollowUpRequest, {"eta"}),
     (settings.QueueSettings, request_schemas.QueueRequest, {"pause", "dead_letters_to", "inherited_retention_seconds"}),

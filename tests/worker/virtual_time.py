@@ -13,7 +13,7 @@ from typing import Any
 from unittest.mock import Mock, patch
 
 from raftq.client.client import AsyncClient
-from raftq.client.models import CancellationList, LeasedMessage, Settled
+from raftq.client.models import LeasedMessage, QueueCancellations, Settled
 from raftq.worker import failed_frames
 
 #: Duration of each request.
@@ -110,9 +110,9 @@ class MemoryClient(AsyncClient):
         on_acked(await self._settle(queue, "ack", receipts))
         return [self._lease(heapq.heappop(self._ready)) for _ in range(min(options["max"], len(self._ready)))]
 
-    async def _cancellations(self, queue: str, after: int, wait_seconds: float) -> CancellationList:
+    async def _cancellations(self, cursors: Mapping[str, int], wait_seconds: float) -> list[QueueCancellations]:
         await asyncio.sleep(wait_seconds)
-        return CancellationList(ids=[], cursor=after)
+        return []
 
     def _lease(self, number: int) -> LeasedMessage:
         stored = self.messages[number]

@@ -638,9 +638,15 @@ class Cancelled(Model, kw_only=True):
     state: str
 
 
-class CancellationList(Model, kw_only=True):
+class QueueCancellations(Model, kw_only=True):
+    queue: str
     ids: list[str]
     cursor: int
+    incomplete: bool
+
+
+class CancellationsByQueue(Model, kw_only=True):
+    queues: list[QueueCancellations]
 
 
 class QueueConsumer(Model, kw_only=True):

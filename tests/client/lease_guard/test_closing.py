@@ -82,7 +82,7 @@ async def test_a_cancelled_close_frees_the_shared_memory(node, new_resources):
         closing.cancel()
         await asyncio.Event().wait()
 
-    client.leases.close_consumers[cancel_and_hang] = None
+    client.leases.close_consumers[cancel_and_hang] = "jobs"
     closing = asyncio.create_task(client.close())
     await asyncio.wait([closing])
 

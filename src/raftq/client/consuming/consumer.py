@@ -445,7 +445,7 @@ class Prefetcher:
         if free > 0 and (free * 2 >= self._prefetch_target or self._ready.empty()):
             self._needs_messages.set()
             if self._task is None and self._closing is None:
-                self._client.leases.close_consumers[self.close] = None
+                self._client.leases.close_consumers[self.close] = self._queue
                 self._task = asyncio.create_task(self._run())
 
     def _adapt_prefetch(self) -> None:

@@ -82,9 +82,11 @@ class Leases:
         self.budgets: dict[tuple[str, float], LeaseBudget] = {}
         self.take_acks = self._settlements.take_acks
         self._held: WeakSet[Lease] = WeakSet()
+        #: The callback that closes a running consumer -> its queue.
+        self.close_consumers: dict[Callable[[], Awaitable[None]], str] = {}
         self._watch: CancellationWatch | None = None
         if poll_cancellations is not None:
-            self._watch = CancellationWatch(poll_cancellations, self._held, self.extend)
+            self._watch = CancellationWatch(poll_cancellations, self._held, self.close_consumers.values(), self.extend)
         #: The event loop of the leases, cached because `asyncio.get_running_loop` is slow.
         self.loop: asyncio.AbstractEventLoop | None = None
         self._renewal_task: asyncio.Task[None] | None = None
@@ -93,8 +95,6 @@ class Leases:
         self._extending: asyncio.Task[None] | None = None
         #: How long the event loop was blocked before the last renewal check.
         self._blocked_seconds = 0.0
-        #: Callbacks that close the running consumers.
-        self.close_consumers: dict[Callable[[], Awaitable[None]], None] = {}
         #: Queues for which the warning about an unsettled message has been logged.
         self._warned_queues: set[str] = set()
         self._is_closing = False

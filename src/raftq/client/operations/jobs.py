@@ -1,7 +1,7 @@
 """The client's methods that find, follow, reschedule or cancel jobs, and list batches."""
 
 import time
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Mapping
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Unpack
@@ -13,11 +13,12 @@ from raftq.client.encoding.body_encoding import delay_until
 from raftq.client.errors import OutcomeUnknown, is_missing
 from raftq.client.models import (
     BatchState,
-    CancellationList,
+    CancellationsByQueue,
     Cancelled,
     Job,
     JobLookup,
     MessageStory,
+    QueueCancellations,
     RescheduledMessage,
     with_checkpoints,
 )
@@ -221,10 +222,11 @@ class JobOperations(BaseOperations):
         path = f"{message_path(queue, message_id)}/cancel?chain=true"
         return (await self._exchange(ApiRequest("POST", path, idempotent=True), Cancelled, {})).state
 
-    async def _cancellations(self, queue: str, after: int, wait_seconds: float) -> CancellationList:
-        path = queue_path(queue, f"/cancellations?after={after}&wait={wait_seconds:.3f}")
-        request = ApiRequest("GET", path, idempotent=True, wait_seconds=wait_seconds)
-        return await self._exchange(request, CancellationList)
+    async def _cancellations(self, cursors: Mapping[str, int], wait_seconds: float) -> list[QueueCancellations]:
+        entries = ",".join(f"{queue}:{cursor}" for queue, cursor in cursors.items())
+        path = f"/v1/cancellations?cursors={entries}&wait={wait_seconds:.3f}"
+        request = ApiRequest("GET", path, idempotent=True, wait_seconds=wait_seconds, may_lack_route=True)
+        return (await self._exchange(request, CancellationsByQueue)).queues
 
     async def batches(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[BatchState]:
         """Return all batches whose names begin with `prefix`, sorted by name.

@@ -10,7 +10,8 @@ from raftq.api.state import cancellation_notices
 from raftq.queues import commands, versions
 from raftq.queues.features.batches import follow_up_backlog
 from raftq.replication.commands import SetVersion
-from tests.api.token_helpers import bearer
+from raftq.requests import POLLED_QUEUES_MAX
+from tests.api.token_helpers import ALL, bearer, guarded
 from tests.support.waiting import until
 
 QUEUES = ("jobs", "parcels")
@@ -213,12 +214,104 @@ async def test_a_waiting_request_learns_of_the_cancellation_of_a_leased_message(
     assert (await client("GET", f"/v1/queues/jobs/cancellations?after={10**12}")).json == {"ids": [], "cursor": 10**12}
 
 
-def test_the_notices_of_a_node_are_bounded(monkeypatch):
-    monkeypatch.setattr(cancellation_notices, "QUEUES_MAX", 2)
+async def cancel_leased(client, queue, headers=None):
+    """Enqueue, lease and cancel a message, and return its id."""
+    path, headers = f"/v1/queues/{queue}", headers or {}
+    message_id = (await client("POST", f"{path}/messages", {"body": 1}, headers=headers)).json["messages"][0]["id"]
+    await client("POST", f"{path}/lease", {}, headers=headers)
+    assert (await client("POST", f"{path}/messages/{message_id}/cancel", headers=headers)).json["state"] == "leased"
+    return message_id
+
+
+async def start_poll(client, cursors, headers=None):
+    poll = asyncio.ensure_future(client("GET", f"/v1/cancellations?wait=600&cursors={cursors}", headers=headers))
+    await until(lambda: client.node.api.shared.cancellations.waiting_requests)
+    return poll
+
+
+def ids_by_queue(reply):
+    return {each["queue"]: each["ids"] for each in reply.json["queues"]}
+
+
+async def test_one_request_waits_for_several_queues_with_a_cursor_for_each(client):
+    poll = await start_poll(client, "jobs:0,parcels:0,missing:0")
+    await cancel_leased(client, "other")
+    await cancel_leased(client, "jobs", {"Raftq-Namespace": "shop"})
+    first = await cancel_leased(client, "parcels")
+    [notices] = (await poll).json["queues"]
+    assert (notices["queue"], notices["ids"], notices["incomplete"]) == ("parcels", [first], False)
+
+    later = {queue: [await cancel_leased(client, queue)] for queue in QUEUES}
+    reply = await client("GET", f"/v1/cancellations?wait=600&cursors=jobs:0,parcels:{notices['cursor']}")
+    assert ids_by_queue(reply) == later
+    assert not client.node.api.shared.cancellations.waiters.has_waiters()
+
+
+async def test_a_forbidden_queue_is_omitted_and_ends_no_wait(serve):
+    client = await guarded(serve)
+    admin = bearer(client, *ALL)
+    await cancel_leased(client, "parcels", admin)
+    poll = await start_poll(client, "jobs.1:0,jobs:0,parcels:0", bearer(client, "consume:jobs", "produce:parcels"))
+    await cancel_leased(client, "parcels", admin)
+    await cancel_leased(client, "jobs.1", admin)  # no partition of `jobs`
+
+    allowed = await cancel_leased(client, "jobs", admin)
+    assert ids_by_queue(await poll) == {"jobs": [allowed]}
+
+
+async def test_a_grant_covers_a_partition_that_the_node_learns_of_while_the_request_waits(serve):
+    client = await guarded(serve)
+    admin = bearer(client, *ALL)
+    poll = await start_poll(client, "jobs.0:0,jobs.1:0", bearer(client, "consume:jobs"))
+    await client("PUT", "/v1/queues/jobs", {"partitions": 2}, headers=admin)
+    cancelled = await cancel_leased(client, "jobs.1", admin)
+    assert ids_by_queue(await poll) == {"jobs.1": [cancelled]}
+
+
+async def test_a_response_with_too_many_ids_names_each_queue_and_says_which_are_incomplete(client, monkeypatch):
+    monkeypatch.setattr(cancellation_notices, "NOTICES_PER_QUEUE_MAX", 3)
+    for queue in "aabbcc":
+        await cancel_leased(client, queue)
+
+    found = (await client("GET", "/v1/cancellations?cursors=a:0,b:0,c:0")).json["queues"]
+    assert [(len(each["ids"]), each["incomplete"]) for each in found] == [(2, False), (1, True), (1, True)]
+    cursors = ",".join(f"{each['queue']}:{each['cursor']}" for each in found)
+    assert (await client("GET", f"/v1/cancellations?cursors={cursors}")).json == {"queues": []}
+
+
+async def test_a_waiting_request_counts_by_its_queues_until_its_client_leaves(client):
+    shared = client.node.api.shared
+    poll = await start_poll(client, ",".join(f"q{number}:0" for number in range(POLLED_QUEUES_MAX)))
+    assert (shared.admission.cancellation_watches.used, shared.admission.requests.used) == (10, 0)
+
+    poll.cancel()
+    await until(lambda: not shared.cancellations.waiting_requests)
+    assert (shared.admission.cancellation_watches.used, shared.cancellations.waiters.has_waiters()) == (0, False)
+
+
+async def test_a_node_that_stops_ends_the_waiting_requests(client):
+    poll = await start_poll(client, "jobs:0,parcels:0")
+    client.node.stopping = True
+    assert await client.node.api.drain(60)
+    assert (await poll).json == {"queues": []}
+
+
+@pytest.mark.parametrize(
+    "cursors", ["", "jobs", "jobs:", "jobs:-1", "jobs:0,", "a/b:0", "a:" + "9" * 17, "a:0," * 500 + "b:0"]
+)
+async def test_invalid_cursors_are_refused(client, cursors):
+    reply = await client("GET", f"/v1/cancellations?cursors={cursors}")
+    assert reply.status == 422
+    assert "query.cursors" in reply.json["detail"]
+
+
+@pytest.mark.parametrize(("limit", "value"), [("QUEUES_MAX", 2), ("NOTICES_MAX", 3)])
+def test_the_notices_of_a_node_are_bounded(monkeypatch, limit, value):
+    monkeypatch.setattr(cancellation_notices, limit, value)
     monkeypatch.setattr(cancellation_notices, "NOTICES_PER_QUEUE_MAX", 2)
     notices = cancellation_notices.CancellationNotices()
     notices.on_cancelled((index, key, (1, 0, index)) for index, key in enumerate("abaac", 1))
-    assert [[notice.log_index for notice in notices.after(key, 0)] for key in "abc"] == [[4, 3], [], [5]]
+    assert [[notice.log_index for notice in notices.after(key, 0, 9)] for key in "abc"] == [[4, 3], [], [5]]
 
 
 async def test_a_step_that_succeeds_although_it_was_cancelled_is_listed_as_acked_with_its_result(client):
