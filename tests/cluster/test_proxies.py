@@ -1,27 +1,31 @@
-"""The proxies of docs/operating/proxies.md in front of three nodes with TLS."""
+"""The proxies of docs/operating/proxies.md in front of nodes with TLS."""
 
 import asyncio
 import os
 import re
 import shutil
 import ssl
+from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import batched
 
 import aiohttp
 import pytest
 
-from raftq import AsyncClient, NewMessage, Patience
+from raftq import AsyncClient, NewMessage, Patience, Worker
 from raftq.bench import proxies
 from raftq.chaos.clusters.local import LocalCluster
 from raftq.common.free_ports import free_port
 from tests.support.missing import skip_or_fail
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
 #: No attempt times out during a test, so only the detection of a silent node lets the programs continue.
 PATIENCE = Patience(timeout_seconds=600, attempt_seconds=600)
+WORKERS = 4
 
 
-async def until_polls(cluster, tls, count):
+async def until_polls(cluster, tls, count, gauge="raftq_waiters"):
     """Wait until the nodes hold this many long polls. The limit is below the time after which a poll ends by itself."""
     connector = aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=tls / "ca.crt"))
     async with asyncio.timeout(50), aiohttp.ClientSession(connector=connector) as session:
@@ -29,47 +33,98 @@ async def until_polls(cluster, tls, count):
             found = 0
             for node in cluster.nodes:
                 async with session.get(f"{cluster.direct_url(node).replace('http:', 'https:')}/metrics") as response:
-                    found += float(re.search(r"^raftq_waiters (.*)", await response.text(), re.MULTILINE)[1])
+                    found += float(re.search(f"^{gauge} (.*)", await response.text(), re.MULTILINE)[1])
             if found == count:
                 return
             await asyncio.sleep(0.05)
 
 
-@pytest.mark.parametrize("name", ["nginx", "haproxy"])
-async def test_polls_streams_and_backups_pass_and_programs_leave_a_frozen_leader(name, tmp_path):
+@asynccontextmanager
+async def behind_proxy(name, folder, nodes=3):
+    """Yield a cluster, the URL of its proxy, and the folder with the certificates and the proxy's log."""
     if shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin") is None:
         skip_or_fail(f"{name} is not installed")
-    port, tls = free_port(), tmp_path / "tls"
+    port, tls = free_port(), folder / "tls"
     url = f"https://127.0.0.1:{port}"
-    cluster = LocalCluster(tmp_path, 3, settings={**proxies.issue_certificate(tls), "api-url": url})
+    cluster = LocalCluster(folder, nodes, settings={**proxies.issue_certificate(tls), "api-url": url})
     addresses = [cluster.direct_url(node).removeprefix("http://") for node in cluster.nodes]
     try:
         await cluster.set_up()
-        with proxies.running(name, tls, port, addresses):
-            async with asyncio.timeout(300), AsyncClient(url, ca_file=tls / "ca.crt", patience=PATIENCE) as client:
-                await client.define_queue("jobs", {})
-                async with client.stream() as stream:
-                    await stream.enqueue("other", NewMessage(body=1))
-                await client.backup(tmp_path / "backup")
-                while (leader := (await client.cluster()).leader) is None:
-                    await asyncio.sleep(0.05)
-
-                async def receive():
-                    while not (messages := await client.lease("jobs", wait_seconds=60, lease_seconds=600)):
-                        pass
-                    return messages[0].body
-
-                # The node must learn that a worker has gone, or its poll would get the next message.
-                async with AsyncClient(url, ca_file=tls / "ca.crt", patience=PATIENCE) as leaving:
-                    abandoned = asyncio.create_task(leaving.lease("jobs", wait_seconds=60))
-                    await until_polls(cluster, tls, 1)
-                    abandoned.cancel()
-                await until_polls(cluster, tls, 0)
-                polls = [asyncio.create_task(receive()) for _ in range(6)]
-                await client.queue("other").enqueue(2)
-                await cluster.pause(leader)
-                for number in range(6):
-                    await client.queue("jobs").enqueue(number)
-                assert sorted(await asyncio.gather(*polls)) == list(range(6))
+        with proxies.running(name, tls, port, addresses * (3 // nodes)):
+            yield cluster, url, tls
     finally:
         await cluster.close()
+
+
+@pytest.mark.parametrize("name", ["nginx", "haproxy"])
+async def test_polls_streams_and_backups_pass_and_programs_leave_a_frozen_leader(name, tmp_path):
+    async with (
+        behind_proxy(name, tmp_path) as (cluster, url, tls),
+        asyncio.timeout(300),
+        AsyncClient(url, ca_file=tls / "ca.crt", patience=PATIENCE) as client,
+    ):
+        await client.define_queue("jobs", {})
+        async with client.stream() as stream:
+            await stream.enqueue("other", NewMessage(body=1))
+        await client.backup(tmp_path / "backup")
+        while (leader := (await client.cluster()).leader) is None:
+            await asyncio.sleep(0.05)
+
+        async def receive():
+            while not (messages := await client.lease("jobs", wait_seconds=60, lease_seconds=600)):
+                pass
+            return messages[0].body
+
+        # The node must learn that a worker has gone, or its poll would get the next message.
+        async with AsyncClient(url, ca_file=tls / "ca.crt", patience=PATIENCE) as leaving:
+            abandoned = asyncio.create_task(leaving.lease("jobs", wait_seconds=60))
+            await until_polls(cluster, tls, 1)
+            abandoned.cancel()
+        await until_polls(cluster, tls, 0)
+        polls = [asyncio.create_task(receive()) for _ in range(6)]
+        await client.queue("other").enqueue(2)
+        await cluster.pause(leader)
+        for number in range(6):
+            await client.queue("jobs").enqueue(number)
+        assert sorted(await asyncio.gather(*polls)) == list(range(6))
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("name", ["nginx", "haproxy"])
+async def test_a_fleet_with_100_busy_queues_has_one_poll_for_the_cancellations_of_each_worker(name, tmp_path):
+    queues = [f"jobs{number}" for number in range(100)]
+    started, cancelled = [], []
+
+    async def work(queue: str) -> None:
+        started.append(queue)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            cancelled.append(queue)
+
+    # One node has no elections, which the handshakes of a fleet would cause on a slow machine.
+    async with behind_proxy(name, tmp_path, 1) as (cluster, url, tls), asyncio.timeout(600), AsyncExitStack() as stack:
+        clients = [AsyncClient(url, ca_file=tls / "ca.crt", patience=PATIENCE) for _ in range(1 + WORKERS)]
+        producer, *worker_clients = [await stack.enter_async_context(client) for client in clients]
+        sent = {queue: await producer.queue(queue).enqueue(queue) for queue in queues}
+
+        tasks = await stack.enter_async_context(asyncio.TaskGroup())
+        for client, own_queues in zip(
+            worker_clients, batched(queues, len(queues) // WORKERS, strict=True), strict=True
+        ):
+            worker = Worker(client)
+            for queue in own_queues:
+                # The free slot keeps a lease request open. No renewal is due, so only a poll can find a cancellation.
+                worker.handler(queue, concurrency=2, lease_seconds=3600)(work)
+            tasks.create_task(worker.run(signals=False))
+            stack.callback(worker.stop)
+            await until(lambda own_queues=own_queues: set(own_queues) <= set(started))
+
+        await until_polls(cluster, tls, len(queues))
+        await until_polls(cluster, tls, WORKERS, "raftq_cancellation_waiters")
+
+        for queue, message in sent.items():
+            await producer.cancel_message(queue, message.id)
+        await until(lambda: len(cancelled) == len(queues))
+        assert sorted(started) == sorted(queues)
+        assert not re.findall("limiting connections.*|worker_connections.*", (tls / "proxy.log").read_text())

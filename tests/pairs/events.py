@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 from unittest import mock
@@ -385,6 +386,23 @@ def watch_and_cancel(scenario: Scenario, queue: str) -> None:
             assert [(job.state, job.reason) for job in watch] == [("dead", "cancelled")]
 
 
+def cancel_running_job(scenario: Scenario, queue: str) -> None:
+    """Cancel a leased message of a similar queue. No renewal is due, so only the client's poll can tell the job."""
+    if scenario.rows["handler"] == "Recorder":  # it has no consumers
+        return
+
+    client = scenario.receiver
+    similar = f"{scenario.name}-running"
+    shape = {name: scenario.settings[name] for name in ("partitions", "max_leased_per_group", "strict_order", "fair")}
+    client.define_queue(similar, shape)
+    client.enqueue(similar, [NewMessage(body="cancelled", group=scenario.options(0).get("group"))])
+    with closing(client.queue(similar).consume(prefetch=0, lease_seconds=NEVER_SECONDS)) as consumer:
+        delivery = next(consumer)
+        assert client.cancel_message(similar, delivery.id) is False
+        wait_until(lambda: delivery.cancelled, WAIT_SECONDS, "the job learns of its cancellation")
+    client.delete_queue(similar)
+
+
 def cancel_chain(scenario: Scenario, queue: str) -> None:
     """Add a unique job with a next step behind the scenario's messages, and cancel its chain. Neither may run."""
     client = scenario.receiver
@@ -474,7 +492,7 @@ MEANWHILE = {
     "later producer": Steps(second=send_late),
     "cancelled batch": Steps(second=cancel_batch),
     "failed batch": Steps(second=leave_batch_open),
-    "cancelled job": Steps(second=watch_and_cancel),
+    "cancelled job": Steps(cancel_running_job, watch_and_cancel),
     "cancelled chain": Steps(second=cancel_chain),
     "rescheduled job": Steps(second=look_up_and_reschedule),
     "raised limit": Steps(second=raise_limit),

@@ -43,6 +43,7 @@ def opened(shared: Services, rows: dict[str, str]) -> Iterator[Scenario]:
         token = shared.token
         if access.token:
             ends = ["", ".fifo", ".dead", ".fifo.dead", "-spare", "-first", "-first.dead", "-after", "-batch*"]
+            ends.append("-running")
             patterns = [name + end for end in ends] if access.is_narrow else ["*"]
             token = _create_token(root, name, access.token, patterns)
         folder = stack.enter_context(tempfile.TemporaryDirectory(dir=shared.folder))

@@ -22,6 +22,7 @@ pytestmark = pytest.mark.slow
         "0 10 --features bulk,wait,cancel,expires",
         "0 8 --features cancel,uninterruptible,slow,ordered,chain,acks,transacts",
         "0 5 --features cancel,uninterruptible,slow,ordered,bulk,flaky",
+        "0 8 --features cancel,slow,two-queues,gaps",
         "0 5 --features cancel,processes,slow,ordered,chain",
         "0 5 --features long,poison,two-queues",
         "0 10 --features processes,child-dies,failed-start,slow-start,poison",
