@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, BinaryIO
 import click
 from click.core import ParameterSource
 
-from raftq.cli.backups.backup_age import backup_time_ms, backup_warning, future_backup_warning
 from raftq.cli.backups.completion_report import report_completion
 from raftq.cli.backups.piped_backup import STREAM, rereadable_file
 from raftq.cli.cluster.node import load_config, setting_flags
@@ -32,7 +31,6 @@ from raftq.cli.common.name_arguments import queue_option
 from raftq.cli.common.option_types import FILE_OR_STREAM, FOLDER, Number, PastTime
 from raftq.cli.common.output import echo, echo_exact
 from raftq.cli.common.progress import with_byte_count
-from raftq.cli.common.suggested_commands import suggest
 from raftq.client.encoding.body_encoding import encode_json
 from raftq.client.models import BackedUp
 from raftq.client.operations.backup_files import copy_access, lock_backup, replace_backup
@@ -43,13 +41,11 @@ from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local import http_probe
 from raftq.node.local.local_cluster import FIRST_PORT
 from raftq.node.settings import config_sources
-from raftq.node.settings.config import Config
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
     from raftq.client.client import AsyncClient
-    from raftq.storage.snapshot import SnapshotHead
 
 
 #: A cluster whose time was reset to much earlier than its clocks would end all its delays at once, and a
@@ -364,6 +360,8 @@ def restore(
                 backup_file, queue, target or queue, file_name=str(file), adds=adds, is_partial=is_partial, again=again
             )
         return
+    from raftq.cli.backups import full_restore  # imported lazily: it loads the storage layer
+
     variables = (config_sources.FILE_VARIABLE, config_sources.variable("node_id"))
     if config_file or flags["node_id"] or any(name in os.environ for name in variables):
         if nodes is not None or port is not None:
@@ -379,7 +377,7 @@ def restore(
         if is_far_off and (restarts_retention or resets_clock or (at_ms or 0) > _AT_MS_MAX):
             line = "--at-ms is more than a day from this machine's clock: give the present time, in milliseconds"
             raise click.UsageError(line)
-        _restore_node(file, at_ms or 0, restarts_retention, resets_clock, load_config(config_file, flags))
+        full_restore.restore_node(file, at_ms or 0, restarts_retention, resets_clock, load_config(config_file, flags))
         return
     if node_flags := [
         config_sources.flag(name) for name, value in flags.items() if value is not None and name != "data"
@@ -389,7 +387,7 @@ def restore(
         raise click.UsageError("--at-ms is for a single node: add --node-id, or leave it out")
     data = text_files.expand_path(flags["data"] or "data")
     with rereadable_file(file, data) as backup_file:
-        _restore_local(
+        full_restore.restore_local(
             backup_file,
             data,
             nodes or 3,
@@ -397,70 +395,3 @@ def restore(
             restarts_retention,
             resets_clock,
         )
-
-
-def _verify(file: Path, restarts_retention: bool, resets_clock: bool, *, at_ms: int | None) -> SnapshotHead:
-    """Verify the backup, and print what its time means for the new cluster. Raises Fatal.
-
-    `at_ms` is None for a local cluster, which is restored at the present time.
-    """
-    from raftq.cli.backups.expiring_queues import ExpiringQueues
-    from raftq.node.offline import restore
-
-    queues = ExpiringQueues()
-    now_ms = time.time_ns() // 1_000_000
-    head = restore.verify_restorable(file, queues.on_chunk)
-    is_single_node = at_ms is not None
-    if warning := future_backup_warning(head, resets_clock=resets_clock, is_single_node=is_single_node):
-        echo(warning)
-    restarted_ms = (at_ms or now_ms) if restarts_retention or resets_clock else None
-    backup_ms = min(backup_time_ms(head), at_ms or now_ms) if resets_clock else backup_time_ms(head)
-    if lines := queues.lines(backup_ms, max(now_ms, at_ms or 0), restarted_ms):
-        flag = "--reset-clock" if resets_clock else "--restart-retention"
-        flags = f"{flag} --at-ms {now_ms} on every node" if is_single_node else flag
-        echo("Warning: these messages are past their retention when the new cluster starts, or within an hour:")
-        echo("\n".join(lines))
-        echo(f"To keep them, do not start this cluster. Restore into empty folders again, with {flags}.")
-    return head
-
-
-def _restore_node(file: Path, at_ms: int, restarts_retention: bool, resets_clock: bool, node_config: Config) -> None:
-    from raftq.node.offline import restore
-
-    if node_config.join:
-        raise Fatal(Exit.CONFIG, "a restored node starts a new cluster and cannot join another one: leave out join")
-    with restore.guard_empty_folder(node_config.data), rereadable_file(file, node_config.data) as backup_file:
-        head, identity = restore.restore_node(
-            backup_file,
-            node_config.data,
-            cluster_id=node_config.cluster_id,
-            node_id=node_config.node_id,
-            members=node_config.first_members,
-            wall_ms=at_ms,
-            restarts_retention=restarts_retention,
-            resets_clock=resets_clock,
-            head=_verify(backup_file, restarts_retention, resets_clock, at_ms=at_ms),
-        )
-    echo(backup_warning(head))
-    echo("Tokens that were revoked after the backup are valid again: revoke them before clients can connect.")
-    echo(
-        f"{node_config.data} is {node_config.node_id} of the new cluster {node_config.cluster_id}, "
-        f"with the data of {head.cluster_id} at entry {head.index:,}. "
-        f"Restore all members before you start one: {', '.join(node_config.first_members)}"
-    )
-    echo(f"Use a copy of the same file on each. All must print: {identity}")
-
-
-def _restore_local(file: Path, data: Path, nodes: int, port: int, restarts_retention: bool, resets_clock: bool) -> None:
-    from raftq.node.offline import restore
-
-    head = _verify(file, restarts_retention, resets_clock, at_ms=None)
-    state, _ = restore.restore_local_cluster(
-        file, data, nodes, port, restarts_retention=restarts_retention, resets_clock=resets_clock, head=head
-    )
-    echo(backup_warning(head))
-    size = "1 node" if nodes == 1 else f"{nodes} nodes"
-    echo(
-        f"{data} is the new cluster {state.cluster_id} of {size}, with the data of {head.cluster_id} at entry "
-        f"{head.index:,}. To start it: {suggest('up', data=data)}"
-    )
