@@ -9,6 +9,7 @@ import pytest
 from raftq.api.repairs import queue_copy
 from raftq.api.routes.queues import queue_response
 from raftq.cli.backups import restore_queue
+from raftq.cli.backups.restore_modes import QueueRestore
 from raftq.cli.common.table_output import format_utc
 from raftq.node.exit_codes import Exit
 from raftq.queues import message_format
@@ -99,9 +100,7 @@ def test_sigterm_reports_an_incomplete_restore(
     before = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
     try:
         with pytest.raises(SystemExit) as ended:
-            restore_queue.restore_queue(
-                BACKUP, "jobs", "jobs", file_name="-", adds=False, is_partial=False, again=False
-            )
+            restore_queue.restore_queue(BACKUP, QueueRestore(queue="jobs", target="jobs"))
     finally:
         signal.signal(signal.SIGINT, before)
     assert ended.value.code == 128 + signal.SIGTERM

@@ -9,16 +9,23 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
 from click.core import ParameterSource
 
 from raftq.cli.backups.completion_report import report_completion
-from raftq.cli.backups.piped_backup import STREAM, rereadable_file
-from raftq.cli.cluster.node import load_config, setting_flags
+from raftq.cli.backups.piped_backup import STREAM
+from raftq.cli.backups.restore_modes import (
+    LocalRestore,
+    NodeRestore,
+    QueueRestore,
+    RestoreFlags,
+    StrandedRestore,
+    choose_mode,
+)
+from raftq.cli.cluster.node import setting_flags
 from raftq.cli.common.connection import (
     ErrorHints,
     call_cluster,
@@ -34,13 +41,12 @@ from raftq.cli.common.progress import with_byte_count
 from raftq.client.encoding.body_encoding import encode_json
 from raftq.client.models import BackedUp
 from raftq.client.operations.backup_files import copy_access, lock_backup, replace_backup
-from raftq.common import disk_errors, text_files
+from raftq.common import disk_errors
 from raftq.common.fsync import sync_file
 from raftq.common.url_secrets import printable_urls
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local import http_probe
 from raftq.node.local.local_cluster import FIRST_PORT
-from raftq.node.settings import config_sources
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -48,11 +54,6 @@ if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
 
-#: A cluster whose time was reset to much earlier than its clocks would end all its delays at once, and a
-#: retention that restarted much earlier would keep no messages.
-_RESET_TOLERANCE_SECONDS = 86_400
-#: The year 2286. A larger --at-ms is in microseconds or nanoseconds, and would end every delay, retention and token.
-_AT_MS_MAX = 10**13
 _HINTS = ErrorHints(unavailable="check with raftq cluster which nodes run, and name one of them in --url")
 
 
@@ -300,23 +301,7 @@ def _standard_output() -> Iterator[_CountingWriter]:
 )
 @queue_options
 @setting_flags
-def restore(
-    file: Path,
-    nodes: int | None,
-    port: int | None,
-    at_ms: int | None,
-    restarts_retention: bool,
-    resets_clock: bool,
-    queue: str | None,
-    target: str | None,
-    adds: bool,
-    again: bool,
-    is_partial: bool,
-    stranded: bool,
-    since: datetime | None,
-    config_file: Path | None,
-    **flags: str | None,
-) -> None:
+def restore(file: Path, **options: Any) -> None:
     """Create a new cluster from a backup.
 
     With only --data, the command creates a local cluster for `raftq up --data DATA`. With the settings of a node (the
@@ -330,68 +315,23 @@ def restore(
     With --queue, the command restores one queue into a running cluster instead. It restores the queue's settings and
     subscriptions, and enqueues its messages again, with new ids. It prints what it could not restore.
     """
-    settings = [config_sources.flag(name) for name, value in flags.items() if value is not None]
-    if resets_clock and (stranded or queue is not None):
-        raise click.UsageError("--reset-clock is for a new cluster: leave it out, or leave out --queue and --stranded")
-    if stranded:
-        if wrong := [*settings, *["--as"] * (target is not None), *["--config"] * (config_file is not None)]:
-            raise click.UsageError(f"--stranded adds to the queues of a running cluster: leave out {wrong[0]}")
-        with rereadable_file(file) as backup_file:
-            from raftq.cli.backups.stranded_messages import restore_stranded  # imported lazily, like `restore_queue`
+    mode = choose_mode(RestoreFlags.of(options), os.environ, time.time_ns() // 1_000_000)
 
-            since_ms = None if since is None else max(round(since.timestamp() * 1000), 0)
-            restore_stranded(backup_file, queue, since_ms, file_name=str(file), is_partial=is_partial, again=again)
-        return
-    if since is not None:
-        raise click.UsageError("--since selects stranded messages: add --stranded")
-    if queue is None and (is_partial or again):
-        flag = "--partial" if is_partial else "--again"
-        raise click.UsageError(f"{flag} is for a running cluster: add --queue or --stranded")
-    if queue is None and (target is not None or adds):
-        raise click.UsageError("--as and --add are for a single queue: add --queue")
-    if queue is not None:
-        if settings:
-            raise click.UsageError(f"--queue restores into a running cluster: leave out {settings[0]}")
-        with rereadable_file(file) as backup_file:
-            # imported lazily: it loads the storage layer and the state machine
+    # imported lazily: they load the storage layer, and the last two also the state machine
+    match mode:
+        case LocalRestore():
+            from raftq.cli.backups.full_restore import restore_local
+
+            restore_local(file, mode)
+        case NodeRestore():
+            from raftq.cli.backups.full_restore import restore_node
+
+            restore_node(file, mode)
+        case QueueRestore():
             from raftq.cli.backups.restore_queue import restore_queue
 
-            restore_queue(
-                backup_file, queue, target or queue, file_name=str(file), adds=adds, is_partial=is_partial, again=again
-            )
-        return
-    from raftq.cli.backups import full_restore  # imported lazily: it loads the storage layer
+            restore_queue(file, mode)
+        case StrandedRestore():
+            from raftq.cli.backups.stranded_messages import restore_stranded
 
-    variables = (config_sources.FILE_VARIABLE, config_sources.variable("node_id"))
-    if config_file or flags["node_id"] or any(name in os.environ for name in variables):
-        if nodes is not None or port is not None:
-            line = (
-                "--nodes and --port are for raftq up, and the settings of a node are given, too: leave one of them out"
-            )
-            raise click.UsageError(line)
-        if (restarts_retention or resets_clock) and at_ms is None:
-            flag = "--reset-clock" if resets_clock else "--restart-retention"
-            now_ms = time.time_ns() // 1_000_000
-            raise click.UsageError(f"{flag} needs the same time on every node: add --at-ms {now_ms}")
-        is_far_off = abs((at_ms or 0) / 1000 - time.time()) > _RESET_TOLERANCE_SECONDS
-        if is_far_off and (restarts_retention or resets_clock or (at_ms or 0) > _AT_MS_MAX):
-            line = "--at-ms is more than a day from this machine's clock: give the present time, in milliseconds"
-            raise click.UsageError(line)
-        full_restore.restore_node(file, at_ms or 0, restarts_retention, resets_clock, load_config(config_file, flags))
-        return
-    if node_flags := [
-        config_sources.flag(name) for name, value in flags.items() if value is not None and name != "data"
-    ]:
-        raise click.UsageError(f"{node_flags[0]} is a setting of a single node: add --node-id, or leave it out")
-    if at_ms is not None:
-        raise click.UsageError("--at-ms is for a single node: add --node-id, or leave it out")
-    data = text_files.expand_path(flags["data"] or "data")
-    with rereadable_file(file, data) as backup_file:
-        full_restore.restore_local(
-            backup_file,
-            data,
-            nodes or 3,
-            FIRST_PORT if port is None else port,
-            restarts_retention,
-            resets_clock,
-        )
+            restore_stranded(file, mode)

@@ -6,39 +6,22 @@ from pathlib import Path
 from raftq.cli.backups.backup_age import backup_time_ms, backup_warning, future_backup_warning
 from raftq.cli.backups.expiring_queues import ExpiringQueues
 from raftq.cli.backups.piped_backup import rereadable_file
+from raftq.cli.backups.restore_modes import ClusterStart, LocalRestore, NodeRestore
+from raftq.cli.cluster.node import load_config
 from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
+from raftq.common import text_files
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.offline import restore
-from raftq.node.settings.config import Config
 from raftq.storage.snapshot import SnapshotHead
 
 
-def _verify(file: Path, restarts_retention: bool, resets_clock: bool, *, at_ms: int | None) -> SnapshotHead:
-    """Verify the backup, and print what its time means for the new cluster. Raises Fatal.
-
-    `at_ms` is None for a local cluster, which is restored at the present time.
-    """
-    queues = ExpiringQueues()
-    now_ms = time.time_ns() // 1_000_000
-    head = restore.verify_restorable(file, queues.on_chunk)
-    is_single_node = at_ms is not None
-    if warning := future_backup_warning(head, resets_clock=resets_clock, is_single_node=is_single_node):
-        echo(warning)
-    restarted_ms = (at_ms or now_ms) if restarts_retention or resets_clock else None
-    backup_ms = min(backup_time_ms(head), at_ms or now_ms) if resets_clock else backup_time_ms(head)
-    if lines := queues.lines(backup_ms, max(now_ms, at_ms or 0), restarted_ms):
-        flag = "--reset-clock" if resets_clock else "--restart-retention"
-        flags = f"{flag} --at-ms {now_ms} on every node" if is_single_node else flag
-        echo("Warning: these messages are past their retention when the new cluster starts, or within an hour:")
-        echo("\n".join(lines))
-        echo(f"To keep them, do not start this cluster. Restore into empty folders again, with {flags}.")
-    return head
-
-
-def restore_node(file: Path, at_ms: int, restarts_retention: bool, resets_clock: bool, node_config: Config) -> None:
+def restore_node(file: Path, mode: NodeRestore) -> None:
+    """Raises Fatal."""
+    node_config = load_config(mode.config_file, mode.settings)
     if node_config.join:
         raise Fatal(Exit.CONFIG, "a restored node starts a new cluster and cannot join another one: leave out join")
+
     with restore.guard_empty_folder(node_config.data), rereadable_file(file, node_config.data) as backup_file:
         head, identity = restore.restore_node(
             backup_file,
@@ -46,11 +29,12 @@ def restore_node(file: Path, at_ms: int, restarts_retention: bool, resets_clock:
             cluster_id=node_config.cluster_id,
             node_id=node_config.node_id,
             members=node_config.first_members,
-            wall_ms=at_ms,
-            restarts_retention=restarts_retention,
-            resets_clock=resets_clock,
-            head=_verify(backup_file, restarts_retention, resets_clock, at_ms=at_ms),
+            wall_ms=mode.at_ms,
+            restarts_retention=mode.start.restarts_retention,
+            resets_clock=mode.start.resets_clock,
+            head=_verify(backup_file, mode.start, at_ms=mode.at_ms),
         )
+
     echo(backup_warning(head))
     echo("Tokens that were revoked after the backup are valid again: revoke them before clients can connect.")
     echo(
@@ -61,14 +45,47 @@ def restore_node(file: Path, at_ms: int, restarts_retention: bool, resets_clock:
     echo(f"Use a copy of the same file on each. All must print: {identity}")
 
 
-def restore_local(file: Path, data: Path, nodes: int, port: int, restarts_retention: bool, resets_clock: bool) -> None:
-    head = _verify(file, restarts_retention, resets_clock, at_ms=None)
-    state, _ = restore.restore_local_cluster(
-        file, data, nodes, port, restarts_retention=restarts_retention, resets_clock=resets_clock, head=head
-    )
+def restore_local(file: Path, mode: LocalRestore) -> None:
+    """Raises Fatal."""
+    data = text_files.expand_path(mode.data)
+    with rereadable_file(file, data) as backup_file:
+        head = _verify(backup_file, mode.start, at_ms=None)
+        state, _ = restore.restore_local_cluster(
+            backup_file,
+            data,
+            mode.nodes,
+            mode.port,
+            restarts_retention=mode.start.restarts_retention,
+            resets_clock=mode.start.resets_clock,
+            head=head,
+        )
+
     echo(backup_warning(head))
-    size = "1 node" if nodes == 1 else f"{nodes} nodes"
+    size = "1 node" if mode.nodes == 1 else f"{mode.nodes} nodes"
     echo(
         f"{data} is the new cluster {state.cluster_id} of {size}, with the data of {head.cluster_id} at entry "
         f"{head.index:,}. To start it: {suggest('up', data=data)}"
     )
+
+
+def _verify(file: Path, start: ClusterStart, *, at_ms: int | None) -> SnapshotHead:
+    """Verify the backup, and print what its time means for the new cluster. Raises Fatal.
+
+    `at_ms` is None for a local cluster, which is restored at the present time.
+    """
+    queues = ExpiringQueues()
+    now_ms = time.time_ns() // 1_000_000
+    head = restore.verify_restorable(file, queues.on_chunk)
+    is_single_node = at_ms is not None
+    if warning := future_backup_warning(head, resets_clock=start.resets_clock, is_single_node=is_single_node):
+        echo(warning)
+
+    restarted_ms = None if start.retention_flag is None else at_ms or now_ms
+    backup_ms = min(backup_time_ms(head), at_ms or now_ms) if start.resets_clock else backup_time_ms(head)
+    if lines := queues.lines(backup_ms, max(now_ms, at_ms or 0), restarted_ms):
+        flag = start.retention_flag or "--restart-retention"
+        flags = f"{flag} --at-ms {now_ms} on every node" if is_single_node else flag
+        echo("Warning: these messages are past their retention when the new cluster starts, or within an hour:")
+        echo("\n".join(lines))
+        echo(f"To keep them, do not start this cluster. Restore into empty folders again, with {flags}.")
+    return head

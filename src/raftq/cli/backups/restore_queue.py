@@ -15,7 +15,9 @@ from raftq.api.repairs.queue_copy import CopyReport, later_steps_warning
 from raftq.cli.archive.output import format_count
 from raftq.cli.backups.backup_age import backup_time_ms, backup_warning
 from raftq.cli.backups.identified_pages import Provenance
+from raftq.cli.backups.piped_backup import rereadable_file
 from raftq.cli.backups.queue_copy import QueueCopier
+from raftq.cli.backups.restore_modes import QueueRestore
 from raftq.cli.common.connection import call_cluster, print_result
 from raftq.cli.common.interruption import reporting_interruption
 from raftq.cli.common.left_out import copied_signals_lines, left_out_lines, missing_lines
@@ -38,22 +40,19 @@ if TYPE_CHECKING:
 _HISTORY: Final = ("finished_dedup_id", "result", "redrive", "group_pause")
 
 
-def restore_queue(
-    file: Path, queue: str, target: str, *, file_name: str, adds: bool, is_partial: bool, again: bool
-) -> None:
-    """Restore `queue` from the backup `file`, which the user knows as `file_name`, under the name `target`.
-
-    With `adds`, the target may already exist. Raises Fatal.
-    """
+def restore_queue(file: Path, mode: QueueRestore) -> None:
+    """Raises Fatal."""
+    queue = mode.queue
+    target = mode.target
+    file_name = str(file)
     advice = "To continue it, run the same command with --add within 7 days: later, messages are added twice"
-    with reporting_interruption(f"the restore of {target} is incomplete. {advice}"):
-        head = restore.verify_restorable(file)
-        with open_backup(file) as view:
-            copier, key = call_cluster(
-                lambda client: _restore(
-                    client, view, head, queue, target, adds=adds, is_partial=is_partial, again=again
-                )
-            )
+    with (
+        rereadable_file(file) as backup_file,
+        reporting_interruption(f"the restore of {target} is incomplete. {advice}"),
+    ):
+        head = restore.verify_restorable(backup_file)
+        with open_backup(backup_file) as view:
+            copier, key = call_cluster(lambda client: _restore(client, view, head, mode))
             dead_letter_lines = list(_dead_letter_lines(view, key, file_name))
 
     report = copier.report
@@ -161,32 +160,26 @@ def open_backup(file: Path) -> Iterator[View]:
 
 
 async def _restore(
-    client: AsyncClient,
-    view: View,
-    head: snapshot.SnapshotHead,
-    queue: str,
-    target: str,
-    *,
-    adds: bool,
-    is_partial: bool,
-    again: bool,
+    client: AsyncClient, view: View, head: snapshot.SnapshotHead, mode: QueueRestore
 ) -> tuple[QueueCopier, str]:
     """Return the finished copier, and the key of the queue in the backup."""
+    queue = mode.queue
+    target = mode.target
     token = (await client.read("/v1/token", dict[str, Any]))["token"]
     key = f"{effective_namespace(client.namespace, token)}/{queue}"
     source = view.copy(key, time.time_ns() // 1_000_000)
     if source is None:
         raise Fatal(Exit.REFUSED, f"the backup has no queue {key}: name another one, or add --namespace")
     provenance = Provenance.of(head.digest, head, view, key)
-    copier = QueueCopier(client, source, target, provenance, is_partial=is_partial, again=again)
+    copier = QueueCopier(client, source, target, provenance, is_partial=mode.is_partial, again=mode.again)
     if not await queue_exists(client, target):
         # a plain queue with a partition's name would block creating the partitioned queue
         if target == queue and _is_partition(view, key):
             parent = queue.rpartition(".")[0]
             advice = f"To restore all partitions: --queue {parent}. To restore this one as a plain queue: --as NAME"
             raise Fatal(Exit.REFUSED, f"{queue} is a partition of {parent}, and the cluster does not have it. {advice}")
-        await copier.create(continues=adds)
-    elif adds:
+        await copier.create(continues=mode.adds)
+    elif mode.adds:
         await copier.add()
     else:
         line = "To add the messages of the backup to it, or to continue an interrupted restore, add --add"

@@ -15,7 +15,9 @@ from raftq.api.repairs.queue_copy import CopyReport
 from raftq.cli.archive.output import format_count
 from raftq.cli.backups.backup_age import backup_time_ms
 from raftq.cli.backups.identified_pages import Provenance
+from raftq.cli.backups.piped_backup import rereadable_file
 from raftq.cli.backups.queue_copy import QueueCopier
+from raftq.cli.backups.restore_modes import StrandedRestore
 from raftq.cli.backups.restore_queue import advice_for_missing, effective_namespace, open_backup, queue_exists
 from raftq.cli.backups.shared_jobs import SharedJobs
 from raftq.cli.common.connection import ErrorHints, call_cluster, errors_as_fatal, print_result
@@ -83,17 +85,17 @@ class _Result(msgspec.Struct):
         return {kind: entry for kind, entry in kinds.items() if entry["count"]}
 
 
-def restore_stranded(
-    file: Path, queue: str | None, since_ms: int | None, *, file_name: str, is_partial: bool, again: bool
-) -> None:
+def restore_stranded(file: Path, mode: StrandedRestore) -> None:
     """Enqueue the stranded messages of one queue, or of all queues of the namespace. Raises Fatal."""
     advice = "To continue, run the same command within 7 days: later, messages are added twice"
-    with reporting_interruption(f"some stranded messages are still missing. {advice}"):
-        head = restore.verify_restorable(file)
-        with open_backup(file) as view:
-            copied = call_cluster(
-                lambda client: _copy_all(client, view, head, queue, since_ms, is_partial=is_partial, again=again)
-            )
+    with (
+        rereadable_file(file) as backup_file,
+        reporting_interruption(f"some stranded messages are still missing. {advice}"),
+    ):
+        head = restore.verify_restorable(backup_file)
+        with open_backup(backup_file) as view:
+            copied = call_cluster(lambda client: _copy_all(client, view, head, mode))
+
     total = CopyReport()
     queue_lines = []
     missing = list[str]()
@@ -101,7 +103,7 @@ def restore_stranded(
         report = copier.report
         before = f", and {report.restored_before:,} by an earlier run" if report.restored_before else ""
         queue_lines.append(f"{name}: {report.messages:,} added{before}")
-        missing += missing_lines(report.left_out(), advice_for_missing(copier, file_name, name), name)
+        missing += missing_lines(report.left_out(), advice_for_missing(copier, str(file), name), name)
         total.messages += report.messages
         total.signals += report.signals
         for kind, count in report.counts.items():
@@ -186,17 +188,9 @@ async def _parting(client: AsyncClient, view: View, head: SnapshotHead, since_ms
     return _Parting(since_ms, after_log_ms(recovery), recovery.last_entry_ms, since_ms, f"s{head.digest}")
 
 
-async def _copy_all(
-    client: AsyncClient,
-    view: View,
-    head: SnapshotHead,
-    queue: str | None,
-    given_ms: int | None,
-    *,
-    is_partial: bool,
-    again: bool,
-) -> _Result:
-    parting = await _parting(client, view, head, given_ms)
+async def _copy_all(client: AsyncClient, view: View, head: SnapshotHead, mode: StrandedRestore) -> _Result:
+    queue = mode.queue
+    parting = await _parting(client, view, head, mode.since_ms)
     since_ms = parting.since_ms
     newer_ms = parting.newer_ms
     namespace = effective_namespace(client.namespace, (await client.read("/v1/token", dict[str, Any]))["token"])
@@ -214,15 +208,15 @@ async def _copy_all(
             other_namespaces.update([key_namespace] if has_content or expired else [])
             continue
         result.expired_signals += [f"{name}: {item.name}, with the value {item.value.decode()}" for item in expired]
-        if given_ms is not None:
-            result.too_early_ms += _own_messages_before(view, key, given_ms)
+        if mode.since_ms is not None:
+            result.too_early_ms += _own_messages_before(view, key, mode.since_ms)
         if not has_content:
             continue
         jobs = SharedJobs(parting.complete_until_ms)
         await jobs.check_origins(client, name, stranded_since(view, key, since_ms).messages)
         source = stranded._replace(messages=stranded_since(view, key, newer_ms).messages)
         provenance = Provenance.of(parting.content_id, head, view, key)
-        copier = QueueCopier(client, source, name, provenance, is_partial=is_partial, again=again)
+        copier = QueueCopier(client, source, name, provenance, is_partial=mode.is_partial, again=mode.again)
         older = (
             item for item in stranded_since(view, key, since_ms).messages if item.message.enqueued_at_ms < newer_ms
         )

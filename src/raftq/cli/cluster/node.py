@@ -6,7 +6,7 @@ Each setting in `node/settings/config.py` has a flag.
 import gc
 import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -30,7 +30,7 @@ def setting_flags(command: Callable[..., Any]) -> Callable[..., Any]:
     )
 
 
-def load_config(config_file: Path | None, flags: dict[str, str | None]) -> Config:
+def load_config(config_file: Path | None, flags: Mapping[str, str | None]) -> Config:
     """Load the node's settings from the flags, the environment and the config file. Raises Fatal(CONFIG)."""
     overrides = {name: value for name, value in flags.items() if value is not None}
     return config_sources.load(overrides, os.environ, config_file)
