@@ -24,6 +24,7 @@ from raftq.api.repairs.queue_copy import (
 from raftq.cli.backups import restore_target
 from raftq.cli.backups.identified_pages import IdentifiedPages, Provenance
 from raftq.cli.backups.positional_pages import PositionalPages
+from raftq.cli.backups.restore_report import RestoreReport
 from raftq.cli.backups.shared_jobs import SharedJobs, may_be_shared
 from raftq.cli.common.output import echo
 from raftq.client.errors import Forbidden, NotFound, Refused
@@ -61,26 +62,16 @@ class QueueCopier:
         self._id = f"restore-{provenance.content_id}-{source.info.number}"
         #: The messages to copy, by the start of their request ids.
         self._series: dict[str, Iterable[MessageCopy]] = {self._id: source.messages}
-        self.report = CopyReport()
+        self.report = RestoreReport()
         self._is_partial = is_partial
         self._source_name = identifiers.queue_name(source.info.key)
         #: The target's messages from before this wall time are also messages of the source.
         self._shared_until_ms = 0
-        #: Number of messages from before that time that this run has added.
-        self.added_from_shared_time = 0
         self._shared_jobs = SharedJobs(0)
-        #: Number of dead letters that were left out, because the target's cluster has their jobs.
-        self.redundant = 0
-        #: Number of messages that a newer one had replaced in the source, while they were leased.
-        self.superseded = 0
         #: Whether the target was missing when this run began.
         self.is_new = False
         #: Whether the target is known to be the queue of the backup, neither purged nor deleted since.
         self.is_intact = False
-        #: The keys of the batches whose parts this run has sent.
-        self.batches: set[str] = set()
-        #: Whether a message that this run has sent has later steps.
-        self.has_later_steps = False
         self._definition = DefinitionCopier(client, Refused, source, target, self.report)
         self._keeps_partitions = True
         #: True for an existing target of another name, whose producers may use the same ids and keys for other jobs.
@@ -263,7 +254,7 @@ class QueueCopier:
         outgoing: list[Outgoing | None] = []
         for item in page:
             if self._shared_jobs.is_redundant(item):
-                self.redundant += 1
+                self.report.redundant += 1
                 outgoing.append(None)
             elif item.obsolete is None and item.has_started and isinstance(pages, PositionalPages):
                 self.report.leave_out("started_job")  # such a request could only make the job ready
@@ -272,19 +263,19 @@ class QueueCopier:
                 outgoing.append(Outgoing.of(item, queue, self._fields(pages, item)))
             else:
                 self.report.leave_out(item.obsolete)
-                self.superseded += item.obsolete == "replaced"
+                self.report.superseded += item.obsolete == "replaced"
                 outgoing.append(None)
-        self.batches.update(item.batch for item in page if item.batch is not None)
+        self.report.batches.update(item.batch for item in page if item.batch is not None)
         self._note_chains(outgoing)
         self._warn_of_keys(outgoing)
         before = self.report.messages
         await pages.send(page, outgoing, page_id, partition)
         shared = [item for item in outgoing if item and item.source and self._may_be_in_target(item.source)]
-        self.added_from_shared_time += min(len(shared), self.report.messages - before)
+        self.report.added_from_shared_time += min(len(shared), self.report.messages - before)
 
     def _note_chains(self, outgoing: Sequence[Outgoing | None]) -> None:
         for item in filter(None, outgoing):
-            self.has_later_steps |= bool(item.fields["then"] or item.fields.get("dead_letter_then"))
+            self.report.has_later_steps |= bool(item.fields["then"] or item.fields.get("dead_letter_then"))
 
     def _warn_of_keys(self, outgoing: Sequence[Outgoing | None]) -> None:
         if not self._is_foreign_target or self._has_warned_of_keys:

@@ -18,6 +18,7 @@ from raftq.cli.backups.identified_pages import Provenance
 from raftq.cli.backups.piped_backup import rereadable_file
 from raftq.cli.backups.queue_copy import QueueCopier
 from raftq.cli.backups.restore_modes import QueueRestore
+from raftq.cli.backups.restore_report import RestoreReport
 from raftq.cli.common.connection import call_cluster, print_result
 from raftq.cli.common.interruption import reporting_interruption
 from raftq.cli.common.left_out import copied_signals_lines, left_out_lines, missing_lines
@@ -59,7 +60,7 @@ def restore_queue(file: Path, mode: QueueRestore) -> None:
     left_out = report.left_out()
     warning = backup_warning(head)
     lines = [f"restored {target} with {format_count(report.messages)}, from entry {head.index:,} of {head.cluster_id}"]
-    advice_by_kind = advice_for_missing(copier, file_name, queue)
+    advice_by_kind = advice_for_missing(report, file_name, queue)
     advice_by_kind["duplicate"] = f"That message may be the job itself. {advice_by_kind['duplicate']}"
     advice_by_kind |= _advice_for_earlier_copies(report, file_name, queue, target)
     lines += missing_lines(left_out, advice_by_kind)
@@ -81,7 +82,7 @@ def restore_queue(file: Path, mode: QueueRestore) -> None:
     result["still_present"] = report.still_present
     result["signals"] = report.signals
     print_result(result | {"warning": warning, "subscribed": report.subscribed, "left_out": left_out}, "\n".join(lines))
-    if copier.has_other_name and copier.has_later_steps:
+    if copier.has_other_name and report.has_later_steps:
         echo(later_steps_warning(queue), err=True)
     if "refused" in left_out:
         raise Fatal(Exit.REFUSED, f"the cluster refused {left_out['refused']['count']:,} of the messages")
@@ -133,13 +134,13 @@ def _advice_for_earlier_copies(report: CopyReport, file_name: str, queue: str, t
     }
 
 
-def advice_for_missing(copier: QueueCopier, file_name: str, queue: str) -> dict[str, str]:
+def advice_for_missing(report: RestoreReport, file_name: str, queue: str) -> dict[str, str]:
     """Return how to get the messages that a restore of `queue` has left out, by kind."""
     new_queue = suggest("restore", file_name, queue=queue, **{"as": f"restored-{queue}"})
     advice = {"refused": _advice_for_looking(file_name)}
     advice["duplicate"] = f"To run one anyway, pick it from a copy of the queue: {new_queue}"
     # No restore takes a message that was already superseded in the backup.
-    if copier.report.counts.get("replaced", 0) > copier.superseded:
+    if report.counts.get("replaced", 0) > report.superseded:
         advice["replaced"] = advice["duplicate"]
     return advice
 

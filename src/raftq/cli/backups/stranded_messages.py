@@ -19,6 +19,7 @@ from raftq.cli.backups.piped_backup import rereadable_file
 from raftq.cli.backups.queue_copy import QueueCopier
 from raftq.cli.backups.restore_modes import StrandedRestore
 from raftq.cli.backups.restore_queue import advice_for_missing, effective_namespace, open_backup, queue_exists
+from raftq.cli.backups.restore_report import RestoreReport
 from raftq.cli.backups.shared_jobs import SharedJobs
 from raftq.cli.common.connection import ErrorHints, call_cluster, errors_as_fatal, print_result
 from raftq.cli.common.interruption import reporting_interruption
@@ -47,7 +48,7 @@ _MARGIN_MS = 30_000
 
 class _Result(msgspec.Struct):
     since_ms: int
-    copiers: dict[str, QueueCopier] = {}
+    reports: dict[str, RestoreReport] = {}
     #: Number of added messages from the time of which the recovered cluster has a part.
     possible_duplicates: int = 0
     #: Why some queues were not copied.
@@ -99,11 +100,10 @@ def restore_stranded(file: Path, mode: StrandedRestore) -> None:
     total = CopyReport()
     queue_lines = []
     missing = list[str]()
-    for name, copier in copied.copiers.items():
-        report = copier.report
+    for name, report in copied.reports.items():
         before = f", and {report.restored_before:,} by an earlier run" if report.restored_before else ""
         queue_lines.append(f"{name}: {report.messages:,} added{before}")
-        missing += missing_lines(report.left_out(), advice_for_missing(copier, str(file), name), name)
+        missing += missing_lines(report.left_out(), advice_for_missing(report, str(file), name), name)
         total.messages += report.messages
         total.signals += report.signals
         for kind, count in report.counts.items():
@@ -120,7 +120,7 @@ def restore_stranded(file: Path, mode: StrandedRestore) -> None:
     lines += copied_signals_lines(total.signals)
     result = {
         "since_ms": copied.since_ms,
-        "queues": {name: copier.report.messages for name, copier in copied.copiers.items()},
+        "queues": {name: report.messages for name, report in copied.reports.items()},
         "signals": total.signals,
         "possible_duplicates": copied.possible_duplicates,
         "left_out": left_out,
@@ -228,10 +228,10 @@ async def _copy_all(client: AsyncClient, view: View, head: SnapshotHead, mode: S
                 raise
             result.refusals.append(refusal)
             continue
-        result.copiers[name] = copier
-        result.possible_duplicates += copier.added_from_shared_time
-        result.redundant_dead_letters += copier.redundant
-        batches_with_parts |= copier.batches
+        result.reports[name] = copier.report
+        result.possible_duplicates += copier.report.added_from_shared_time
+        result.redundant_dead_letters += copier.report.redundant
+        batches_with_parts |= copier.report.batches
     result.batches = list(_stranded_batches(view, namespace, since_ms, batches_with_parts))
     for other in sorted(other_namespaces):
         echo(f"raftq: another namespace has stranded messages: repeat this with --namespace {other}", err=True)
