@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from raftq.cli.backups import restore_queue
-from raftq.cli.backups.identified_pages import Provenance
+from raftq.cli.backups.provenance import Provenance
 from raftq.client.client import AsyncClient
 from raftq.client.models import NewMessage
 from raftq.queues import message_format

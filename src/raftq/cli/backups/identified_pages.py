@@ -5,7 +5,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+from typing import TYPE_CHECKING, Any, Literal
 
 import msgspec
 
@@ -16,43 +16,14 @@ from raftq.api.repairs.queue_copy import CopyReport, identified_fields
 from raftq.api.repairs.restore_schemas import RestoreTarget
 from raftq.api.routes.messages.copies import WITH_IDENTITIES, CopyResult
 from raftq.cli.backups.copy_tracker import CopyTracker
+from raftq.cli.backups.provenance import Provenance
 from raftq.client.errors import Forbidden, Refused
 from raftq.queues.features.copy_records import KEEP_MS
 from raftq.queues.features.queue_export import MessageCopy
 from raftq.queues.features.replace_keys import FirstEnqueue
-from raftq.queues.views.view import View
-from raftq.replication.raft import membership
-from raftq.storage.snapshot import SnapshotHead
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
-
-
-class Provenance(NamedTuple):
-    """Where the messages of a restore come from."""
-
-    #: Equal ids mean equal messages.
-    content_id: str
-    cluster_id: str
-    #: `View.own_clock` of the backup.
-    clock: int
-    #: The key of the queue. For a partition, the key of its whole queue.
-    queue: str
-    #: The uuids of the data folders of the cluster's members.
-    folders: Sequence[str] = ()
-    #: The numbers of the restored queue or partitions, with which the ids of their messages begin.
-    numbers: frozenset[int] = frozenset()
-
-    @classmethod
-    def of(cls, content_id: str, head: SnapshotHead, view: View, key: str) -> Provenance:
-        folders = membership.decode_base(head.membership)[1].folders() if head.membership else []
-        keys = [f"{key}.{index}" for index in range(view.partitions(key) or 0)] or [key]
-        numbers = frozenset(map(view.number_of, keys))
-        return cls(content_id, head.cluster_id, view.own_clock, view.names(key)[-1], folders, numbers)
-
-    def clock_name(self, clock: int) -> str:
-        """Return the name of one of the cluster's clocks in other clusters. Its id alone may not be unique."""
-        return f"{self.cluster_id}/{min(self.folders, default=self.content_id)}/{clock}"
 
 
 @dataclass

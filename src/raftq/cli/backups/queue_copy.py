@@ -22,8 +22,9 @@ from raftq.api.repairs.queue_copy import (
     replace_key_warning,
 )
 from raftq.cli.backups import restore_target
-from raftq.cli.backups.identified_pages import IdentifiedPages, Provenance
+from raftq.cli.backups.identified_pages import IdentifiedPages
 from raftq.cli.backups.positional_pages import PositionalPages
+from raftq.cli.backups.provenance import Provenance
 from raftq.cli.backups.restore_report import RestoreReport
 from raftq.cli.backups.shared_jobs import SharedJobs, may_be_shared
 from raftq.cli.common.output import echo

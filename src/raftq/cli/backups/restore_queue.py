@@ -14,8 +14,8 @@ from raftq.api.http import identifiers
 from raftq.api.repairs.queue_copy import CopyReport, later_steps_warning
 from raftq.cli.archive.output import format_count
 from raftq.cli.backups.backup_age import backup_time_ms, backup_warning
-from raftq.cli.backups.identified_pages import Provenance
 from raftq.cli.backups.piped_backup import rereadable_file
+from raftq.cli.backups.provenance import Provenance
 from raftq.cli.backups.queue_copy import QueueCopier
 from raftq.cli.backups.restore_modes import QueueRestore
 from raftq.cli.backups.restore_report import RestoreReport

@@ -10,7 +10,7 @@ from raftq.client.errors import Forbidden, Refused
 from raftq.node.exit_codes import Exit, Fatal
 
 if TYPE_CHECKING:
-    from raftq.cli.backups.identified_pages import Provenance
+    from raftq.cli.backups.provenance import Provenance
     from raftq.client.client import AsyncClient
 
 

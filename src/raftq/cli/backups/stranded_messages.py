@@ -14,8 +14,8 @@ from raftq.api.http import identifiers
 from raftq.api.repairs.queue_copy import CopyReport
 from raftq.cli.archive.output import format_count
 from raftq.cli.backups.backup_age import backup_time_ms
-from raftq.cli.backups.identified_pages import Provenance
 from raftq.cli.backups.piped_backup import rereadable_file
+from raftq.cli.backups.provenance import Provenance
 from raftq.cli.backups.queue_copy import QueueCopier
 from raftq.cli.backups.restore_modes import StrandedRestore
 from raftq.cli.backups.restore_queue import advice_for_missing, effective_namespace, open_backup, queue_exists

@@ -1,0 +1,35 @@
+"""`Provenance`: names the backup and the queue from which a restore copies."""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from raftq.queues.views.view import View
+from raftq.replication.raft import membership
+from raftq.storage.snapshot import SnapshotHead
+
+
+class Provenance(NamedTuple):
+    """Where the messages of a restore come from."""
+
+    #: Equal ids mean equal messages.
+    content_id: str
+    cluster_id: str
+    #: `View.own_clock` of the backup.
+    clock: int
+    #: The key of the queue. For a partition, the key of its whole queue.
+    queue: str
+    #: The uuids of the data folders of the cluster's members.
+    folders: Sequence[str] = ()
+    #: The numbers of the restored queue or partitions, with which the ids of their messages begin.
+    numbers: frozenset[int] = frozenset()
+
+    @classmethod
+    def of(cls, content_id: str, head: SnapshotHead, view: View, key: str) -> Provenance:
+        folders = membership.decode_base(head.membership)[1].folders() if head.membership else []
+        keys = [f"{key}.{index}" for index in range(view.partitions(key) or 0)] or [key]
+        numbers = frozenset(map(view.number_of, keys))
+        return cls(content_id, head.cluster_id, view.own_clock, view.names(key)[-1], folders, numbers)
+
+    def clock_name(self, clock: int) -> str:
+        """Return the name of one of the cluster's clocks in other clusters. Its id alone may not be unique."""
+        return f"{self.cluster_id}/{min(self.folders, default=self.content_id)}/{clock}"
