@@ -13,10 +13,10 @@ from raftq.api.http import identifiers
 from raftq.api.repairs import copy_identities
 from raftq.api.repairs.page_sender import Outgoing, PageSender
 from raftq.api.repairs.queue_copy import CopyReport, identified_fields
-from raftq.api.repairs.restore_schemas import RestoreTarget
 from raftq.api.routes.messages.copies import WITH_IDENTITIES, CopyResult
 from raftq.cli.backups.copy_tracker import CopyTracker
 from raftq.cli.backups.provenance import Provenance
+from raftq.cli.backups.restore_target import RestoreTarget
 from raftq.client.errors import Forbidden, Refused
 from raftq.queues.features.copy_records import KEEP_MS
 from raftq.queues.features.queue_export import MessageCopy
@@ -29,9 +29,8 @@ if TYPE_CHECKING:
 @dataclass
 class IdentifiedPages:
     _client: AsyncClient
-    _target: str
+    _target: RestoreTarget
     _source_name: str
-    _state: RestoreTarget
     _report: CopyReport
     _restore_id: str
     _provenance: Provenance
@@ -40,25 +39,16 @@ class IdentifiedPages:
     def __post_init__(self) -> None:
         self._tracker = CopyTracker(self._report)
 
-    @property
-    def is_own_backup(self) -> bool:
-        """Whether the backup is known to be of the target's cluster."""
-        return self._scope == self._state.cluster_id
-
-    @property
-    def _scope(self) -> str:
-        return self._state.scope or self._provenance.cluster_id
-
     def fields(self, copy: MessageCopy) -> dict[str, Any]:
         source = self._provenance
-        salt = self._state.salt or ""
+        salt = self._target.state.salt or ""
         first = copy.first_enqueue(source.clock)
-        if isinstance(first.clock, int) and not self.is_own_backup:
+        if isinstance(first.clock, int) and not self._target.is_own_backup:
             first = FirstEnqueue(source.clock_name(first.clock), first.at_ms)
-        identity = copy_identities.of_copy(copy, self._scope, source.queue, salt)
+        identity = copy_identities.of_copy(copy, source.scope_in(self._target.state), source.queue, salt)
         fields = identified_fields(copy, time.time() * 1000, identity, first, is_again=bool(salt))
         fields["dedup_expires_at_ms"] = copy.dedup_expires_ms
-        if self.is_own_backup and not salt:
+        if self._target.is_own_backup and not salt:
             message = copy.message
             fields["original_id"] = identifiers.message_id(copy.queue_number, message.priority, message.number)
             fields["original_enqueued_at_ms"] = message.enqueued_at_ms
@@ -74,8 +64,8 @@ class IdentifiedPages:
         self._report.restored_before += self._report.counts.pop("repeated", 0)
 
     async def finish(self) -> None:
-        await self._tracker.check_earlier_copies(self._client, self._target, self._restore_id)
-        await self._client.begin_restore(self._target, self._restore_id, stage="end")
+        await self._tracker.check_earlier_copies(self._client, self._target.name, self._restore_id)
+        await self._client.begin_restore(self._target.name, self._restore_id, stage="end")
 
     async def _enqueue(self, queue: str, copies: list[dict[str, Any]], request_id: str) -> list[CopyResult]:
         send = partial(

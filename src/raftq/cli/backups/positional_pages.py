@@ -10,16 +10,16 @@ from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from raftq.api.http import identifiers
 from raftq.api.repairs.page_sender import Outgoing, PageSender
 from raftq.api.repairs.queue_copy import CopyReport, as_new_message, message_fields
-from raftq.api.repairs.restore_schemas import RestoreTarget
 from raftq.api.routes.messages.copies import CopyResult
 from raftq.cli.backups import restore_target
+from raftq.cli.backups.restore_target import RestoreTarget
 from raftq.cli.backups.shared_jobs import SharedJobs
 from raftq.client.errors import Refused
 from raftq.client.models import NewMessage, NextMessage
@@ -37,22 +37,16 @@ _REQUEST_SECONDS: Final = KEEP_MS / 1000
 @dataclass
 class PositionalPages:
     _client: AsyncClient
-    _target: str
+    _target: RestoreTarget
     _source_name: str
-    _state: RestoreTarget
     _report: CopyReport
     _shared_jobs: SharedJobs
     _: KW_ONLY
     again: bool
     is_stranded: bool
-    #: The statistics of the target before the restore, or None if the restore has created it.
-    stats: Mapping[str, Any] | None
-    #: See `IdentifiedPages`.
-    is_own_backup: ClassVar[bool] = False
 
     def __post_init__(self) -> None:
-        stats = self.stats
-        self._was_empty = stats is None or not stats["ready"] + stats["delayed"] + stats["leased"]
+        self._state = self._target.state
         #: False if the token may only enqueue.
         self._sends_copies = True
         #: For each queue number: the sequence number that the next message would have got before this run added any.
@@ -60,7 +54,7 @@ class PositionalPages:
 
     def fields(self, copy: MessageCopy) -> dict[str, Any]:
         fields = message_fields(copy, time.time() * 1000, keeps_dedup_id=True)
-        if self.again and self.is_stranded and not self._was_empty:
+        if self.again and self.is_stranded and self._target.message_count:
             fields["replace_key"] = None  # an older message would win if another backup has added it since
         return fields
 
@@ -71,7 +65,7 @@ class PositionalPages:
         ids = await self._send_outgoing(page, outgoing, page_id, f"-{suffix}")
         newest = max(self._first_new_sequence)
         if any(int(new_id.partition("-")[0]) > newest for new_id in ids):
-            raise restore_target.emptied_meanwhile(self._target)
+            raise restore_target.emptied_meanwhile(self._target.name)
         self._count_repeated(sum(map(self._existed_before, ids)))
 
     async def finish(self) -> None:
@@ -119,9 +113,8 @@ class PositionalPages:
         if purged and len(results) > len(copies):  # messages have expired since, so the positions no longer match
             is_whole_page = [len(indexes) for indexes in purged.values()] == [len(results)]
             if not is_whole_page and not self.again:
-                line = (
-                    f"messages have expired, so it is unknown which of a page the purge of {self._target} has removed"
-                )
+                purge = f"the purge of {self._target.name}"
+                line = f"messages have expired, so it is unknown which of a page {purge} has removed"
                 raise Fatal(Exit.REFUSED, f"{line}: add --again, which may add some messages twice")
             request_id += "" if is_whole_page else " all"
             purged = {max(purged): list(range(len(copies)))}
@@ -154,7 +147,8 @@ class PositionalPages:
                 self._sends_copies = False
         if has_expired and self._state.continues and not self.again:
             # An ordinary enqueue is recognized as a repetition only if both attempts have message options, or none.
-            line = f"messages have expired, so this token cannot tell what the earlier run has put into {self._target}"
+            target = self._target.name
+            line = f"messages have expired, so this token cannot tell what the earlier run has put into {target}"
             raise Fatal(Exit.REFUSED, f"{line}: use a token with admin, or add --again, which may add messages twice")
         for fields in copies:
             fields["dead_letter"] = None

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from raftq.api.repairs import restore_schemas
 from raftq.queues.views.view import View
 from raftq.replication.raft import membership
 from raftq.storage.snapshot import SnapshotHead
@@ -29,6 +30,10 @@ class Provenance(NamedTuple):
         keys = [f"{key}.{index}" for index in range(view.partitions(key) or 0)] or [key]
         numbers = frozenset(map(view.number_of, keys))
         return cls(content_id, head.cluster_id, view.own_clock, view.names(key)[-1], folders, numbers)
+
+    def scope_in(self, state: restore_schemas.RestoreTarget) -> str:
+        """Return the name of the backup's cluster in the identities of copies."""
+        return state.scope or self.cluster_id
 
     def clock_name(self, clock: int) -> str:
         """Return the name of one of the cluster's clocks in other clusters. Its id alone may not be unique."""

@@ -19,6 +19,7 @@ from raftq.cli.backups.provenance import Provenance
 from raftq.cli.backups.queue_copy import QueueCopier
 from raftq.cli.backups.restore_modes import QueueRestore
 from raftq.cli.backups.restore_report import RestoreReport
+from raftq.cli.backups.restore_target import RestoreTarget
 from raftq.cli.common.connection import call_cluster, print_result
 from raftq.cli.common.interruption import reporting_interruption
 from raftq.cli.common.left_out import copied_signals_lines, left_out_lines, missing_lines
@@ -53,10 +54,9 @@ def restore_queue(file: Path, mode: QueueRestore) -> None:
     ):
         head = restore.verify_restorable(backup_file)
         with open_backup(backup_file) as view:
-            copier, key = call_cluster(lambda client: _restore(client, view, head, mode))
+            report, restored, key = call_cluster(lambda client: _restore(client, view, head, mode))
             dead_letter_lines = list(_dead_letter_lines(view, key, file_name))
 
-    report = copier.report
     left_out = report.left_out()
     warning = backup_warning(head)
     lines = [f"restored {target} with {format_count(report.messages)}, from entry {head.index:,} of {head.cluster_id}"]
@@ -71,8 +71,8 @@ def restore_queue(file: Path, mode: QueueRestore) -> None:
     has_only_skipped = not report.messages and bool(report.restored_before or report.still_present)
     if not has_only_skipped:
         lines.append(warning)
-    kept_by_target = [] if copier.is_new else ["counters"]
-    if copier.is_intact:
+    kept_by_target = [] if restored.is_new else ["counters"]
+    if restored.is_intact:
         kept_by_target += _HISTORY
     lines += left_out_lines({kind: each for kind, each in left_out.items() if kind not in kept_by_target})
     lines += dead_letter_lines
@@ -82,7 +82,7 @@ def restore_queue(file: Path, mode: QueueRestore) -> None:
     result["still_present"] = report.still_present
     result["signals"] = report.signals
     print_result(result | {"warning": warning, "subscribed": report.subscribed, "left_out": left_out}, "\n".join(lines))
-    if copier.has_other_name and report.has_later_steps:
+    if restored.has_other_name and report.has_later_steps:
         echo(later_steps_warning(queue), err=True)
     if "refused" in left_out:
         raise Fatal(Exit.REFUSED, f"the cluster refused {left_out['refused']['count']:,} of the messages")
@@ -162,8 +162,8 @@ def open_backup(file: Path) -> Iterator[View]:
 
 async def _restore(
     client: AsyncClient, view: View, head: snapshot.SnapshotHead, mode: QueueRestore
-) -> tuple[QueueCopier, str]:
-    """Return the finished copier, and the key of the queue in the backup."""
+) -> tuple[RestoreReport, RestoreTarget, str]:
+    """Return the report, the target, and the key of the queue in the backup."""
     queue = mode.queue
     target = mode.target
     token = (await client.read("/v1/token", dict[str, Any]))["token"]
@@ -179,13 +179,13 @@ async def _restore(
             parent = queue.rpartition(".")[0]
             advice = f"To restore all partitions: --queue {parent}. To restore this one as a plain queue: --as NAME"
             raise Fatal(Exit.REFUSED, f"{queue} is a partition of {parent}, and the cluster does not have it. {advice}")
-        await copier.create(continues=mode.adds)
+        restored = await copier.create(continues=mode.adds)
     elif mode.adds:
-        await copier.add()
+        restored = await copier.add()
     else:
         line = "To add the messages of the backup to it, or to continue an interrupted restore, add --add"
         raise Fatal(Exit.REFUSED, f"the queue {target} exists. {line}. To use another name: --as NAME")
-    return copier, key
+    return copier.report, restored, key
 
 
 def _is_partition(view: View, key: str) -> bool:

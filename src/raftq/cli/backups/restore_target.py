@@ -1,10 +1,11 @@
 """Finds out what a restore must know of its target queue to enqueue no message twice, and to count what it adds."""
 
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 import msgspec
 
-from raftq.api.repairs.restore_schemas import RestoreTarget
+from raftq.api.repairs import restore_schemas
 from raftq.cli.common.output import echo
 from raftq.client.errors import Forbidden, Refused
 from raftq.node.exit_codes import Exit, Fatal
@@ -12,6 +13,36 @@ from raftq.node.exit_codes import Exit, Fatal
 if TYPE_CHECKING:
     from raftq.cli.backups.provenance import Provenance
     from raftq.client.client import AsyncClient
+
+
+@dataclass(frozen=True, kw_only=True)
+class RestoreTarget:
+    """What a run knows of its target queue before it sends the first message."""
+
+    name: str
+    #: The node's response to `begin`.
+    state: restore_schemas.RestoreTarget
+    #: Whether the queue was missing when this run began, and the number of messages that it had then.
+    is_new: bool
+    message_count: int
+    #: Whether the queue has as many partitions as the source, so that each message returns to its own.
+    keeps_partitions: bool
+    #: Whether the copies carry identities, by which the queue recognizes them.
+    has_identities: bool
+    #: Whether the backup is known to be of the queue's cluster.
+    is_own_backup: bool
+    #: Whether the queue is known to be the one in the backup, neither purged nor deleted since.
+    is_intact: bool
+    #: Whether the queue may be the one in the backup, or its successor after a recovery or a full restore.
+    may_have_originals: bool
+    has_other_name: bool
+    #: True for an existing queue of another name, whose producers may use the same ids and keys for other jobs.
+    has_own_producers: bool
+
+    @property
+    def is_foreign(self) -> bool:
+        """Whether this is a queue of another name that no run of this restore is known to have created."""
+        return self.has_own_producers and self.state.created is not True
 
 
 async def check_missing(
@@ -51,7 +82,7 @@ async def begin(
     repeats: bool,
     is_new: bool,
     has_created: bool,
-) -> RestoreTarget:
+) -> restore_schemas.RestoreTarget:
     """Return the state of an existing queue. `is_new`: this run has called `check_missing`, and defined the queue.
 
     `has_created`: that definition is known to have created the queue.
@@ -66,10 +97,10 @@ async def begin(
         source_cluster=source.cluster_id,
         source_folders=source.folders,
     )
-    target = msgspec.convert(response, RestoreTarget)
-    for warning in () if is_new else target.warnings:
+    state = msgspec.convert(response, restore_schemas.RestoreTarget)
+    for warning in () if is_new else state.warnings:
         echo(warning, err=True)
-    return target
+    return state
 
 
 def emptied_meanwhile(queue: str) -> Fatal:

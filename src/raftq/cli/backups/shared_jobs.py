@@ -5,7 +5,7 @@ Only a dead letter records its job. A move, a redrive or an edit drops that reco
 
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from raftq.api.http import identifiers
 from raftq.client.errors import Forbidden, NotFound
@@ -58,6 +58,17 @@ class SharedJobs:
         if dead is not None and dead.enqueued_at_ms < self._since_ms <= dead.dead_at_ms == item.message.enqueued_at_ms:
             return dead.queue, dead.queue_number
         return None
+
+
+class SharedHistory(NamedTuple):
+    """What the target of stranded messages had in common with their source, before the two parted."""
+
+    #: The target's messages from before this wall time are also messages of the source.
+    until_ms: int
+    jobs: SharedJobs
+    #: Messages that are copied first. They have request ids of their own, which `older_name` must identify.
+    older: Iterable[MessageCopy]
+    older_name: str
 
 
 def may_be_shared(item: MessageCopy, until_ms: int) -> bool:

@@ -20,7 +20,7 @@ from raftq.cli.backups.queue_copy import QueueCopier
 from raftq.cli.backups.restore_modes import StrandedRestore
 from raftq.cli.backups.restore_queue import advice_for_missing, effective_namespace, open_backup, queue_exists
 from raftq.cli.backups.restore_report import RestoreReport
-from raftq.cli.backups.shared_jobs import SharedJobs
+from raftq.cli.backups.shared_jobs import SharedHistory, SharedJobs
 from raftq.cli.common.connection import ErrorHints, call_cluster, errors_as_fatal, print_result
 from raftq.cli.common.interruption import reporting_interruption
 from raftq.cli.common.left_out import copied_signals_lines, left_out_lines, missing_lines
@@ -216,11 +216,11 @@ async def _copy_all(client: AsyncClient, view: View, head: SnapshotHead, mode: S
         await jobs.check_origins(client, name, stranded_since(view, key, since_ms).messages)
         source = stranded._replace(messages=stranded_since(view, key, newer_ms).messages)
         provenance = Provenance.of(parting.content_id, head, view, key)
-        copier = QueueCopier(client, source, name, provenance, is_partial=mode.is_partial, again=mode.again)
         older = (
             item for item in stranded_since(view, key, since_ms).messages if item.message.enqueued_at_ms < newer_ms
         )
-        copier.share_history(parting.last_shared_ms, f"m{since_ms}", older if since_ms < newer_ms else (), jobs)
+        shared = SharedHistory(parting.last_shared_ms + 1, jobs, older if since_ms < newer_ms else (), f"m{since_ms}")
+        copier = QueueCopier(client, source, name, provenance, shared, is_partial=mode.is_partial, again=mode.again)
         try:
             await (copier.add_stranded() if await queue_exists(client, name) else copier.create(continues=True))
         except Refused as refusal:
