@@ -1,10 +1,9 @@
 """Decides what a repair may do, from facts that the routes have gathered. Nothing here reads, waits or saves."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
-if TYPE_CHECKING:
-    from raftq.api.repairs.runs import TargetMark
+import msgspec
 
 #: The history of a target queue since its mark was taken:
 #: - kept: it was neither purged nor deleted.
@@ -34,6 +33,18 @@ _SECOND_RUN: Final[dict[Change, _Rule]] = {
     "used": _Rule("stop", "stop"),
     "unknown": _Rule("stop", "stop"),
 }
+
+
+class TargetMark(msgspec.Struct):
+    """The state of a queue before a run has filled it, see `targets`. It is stored with the run."""
+
+    index: int
+    #: The number of the queue, or the numbers of its partitions. A purge or a deletion changes them.
+    numbers: list[int]
+    #: Number of messages that had left the queue in any way. None rules out that the run fills the queue again.
+    gone: int | None
+    #: The same without those that were purged, cancelled, deleted or replaced.
+    finished: int
 
 
 class PurgeFacts(NamedTuple):

@@ -11,10 +11,18 @@ from raftq.api.http import identifiers
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import Response
 from raftq.api.repairs import decisions, restore_pages, restore_runs
-from raftq.api.repairs.decisions import Change, IdentityFacts, Refusal, RestoreFacts, RestorePlan, RestoreWarning
+from raftq.api.repairs.decisions import (
+    Change,
+    IdentityFacts,
+    Refusal,
+    RestoreFacts,
+    RestorePlan,
+    RestoreWarning,
+    TargetMark,
+)
 from raftq.api.repairs.restore_runs import INHERITED, RestoreRun, Sources
 from raftq.api.repairs.restore_schemas import RESTORE, RestoreRequest, RestoreTarget
-from raftq.api.repairs.runs import ARCHIVE_RUN, TargetMark
+from raftq.api.repairs.runs import ARCHIVE_RUN
 from raftq.api.repairs.targets import EMPTIED, Target
 from raftq.api.request import auth
 from raftq.api.request.context import RequestContext

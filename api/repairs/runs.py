@@ -21,6 +21,7 @@ from raftq.api.http import identifiers, problems
 from raftq.api.http.problems import Problem
 from raftq.api.interfaces import Archive
 from raftq.api.repairs import queue_copy
+from raftq.api.repairs.decisions import TargetMark
 from raftq.api.repairs.internal_requests import InternalRequests
 from raftq.api.repairs.page_sender import Outgoing, PageSender
 from raftq.api.repairs.queue_copy import CopyReport
@@ -53,18 +54,6 @@ _STEP_COPIES_MAX: Final = 400
 #: A saved state has at most this many details of each kind, of at most this length.
 _DETAILS_MAX = 20
 _DETAIL_CHARACTERS_MAX = 300
-
-
-class TargetMark(msgspec.Struct):
-    """The state of a queue before a run has filled it, see `targets`."""
-
-    index: int
-    #: The number of the queue, or the numbers of its partitions. A purge or a deletion changes them.
-    numbers: list[int]
-    #: Number of messages that had left the queue in any way. None rules out that the run fills the queue again.
-    gone: int | None
-    #: The same without those that were purged, cancelled, deleted or replaced.
-    finished: int
 
 
 class Run(msgspec.Struct, kw_only=True):

@@ -11,9 +11,9 @@ from raftq.api.archive.reader import ArchiveReader, Purge
 from raftq.api.http import identifiers
 from raftq.api.http.problems import Problem
 from raftq.api.repairs import decisions
-from raftq.api.repairs.decisions import Change, PurgeFacts, TargetFacts
+from raftq.api.repairs.decisions import Change, PurgeFacts, TargetFacts, TargetMark
 from raftq.api.repairs.run_schemas import RunRequest
-from raftq.api.repairs.runs import Run, TargetMark
+from raftq.api.repairs.runs import Run
 from raftq.api.repairs.undo_runs import store_of_purge
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import PAGE_MAX

@@ -6,8 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftq.api.repairs.decisions import PurgeFacts, TargetFacts, change_since
-from raftq.api.repairs.runs import TargetMark
+from raftq.api.repairs.decisions import PurgeFacts, TargetFacts, TargetMark, change_since
 
 #: At entry 100, the queue had the number 1, and 2 messages had left it, both acked.
 MARK = TargetMark(index=100, numbers=[1], gone=2, finished=2)
