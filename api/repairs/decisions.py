@@ -136,6 +136,54 @@ def owns_target(created_index: int | None, target_index: int | None) -> bool:
     return created_index is not None and created_index == target_index
 
 
+class KeyFacts(NamedTuple):
+    """The run of a restore or an undo, and its target."""
+
+    #: Whether the target has another name than the source, and programs may have sent to it before this run began.
+    may_have_producers: bool
+    #: Whether a run of this repair is known to have created the target. See `owns_target`.
+    owns_target: bool
+    has_identities: bool
+    #: Whether the copies have new identities, because the operator wants the messages once more.
+    repeats: bool
+    is_stranded: bool = False
+    #: Whether the operator has forced the run into a target that has messages, which may be from another backup.
+    may_meet_other_backup: bool = False
+
+
+class KeptKeys(NamedTuple):
+    """Which of their originals' dedup ids and replace keys the copies of a run keep."""
+
+    #: The dedup ids without `dedup_until`, which a queue remembers after their messages are gone.
+    plain_dedup_ids: bool
+    #: The dedup ids with `dedup_until`, which end with their messages.
+    held_dedup_ids: bool
+    replace_keys: bool
+    #: Whether a producer of the target may use a kept replace key for another job. The repair then warns.
+    shares_replace_keys: bool
+
+
+def decide_keys(facts: KeyFacts) -> KeptKeys:
+    """Decide which dedup ids and replace keys the copies keep. None may cost the target a job."""
+    # The producers of such a target may use the same ids and keys for other jobs.
+    is_foreign = facts.may_have_producers and not facts.owns_target
+
+    # Without an identity, the target takes a lost job for a duplicate of itself. A stranded job never was in the
+    # target, and needs its id to meet a producer's repetition. A deliberate second copy must not pass for one.
+    needs_plain_ids = (facts.has_identities or facts.is_stranded) and not facts.repeats
+
+    # Without an identity, a copy could replace a producer's message, or a newer stranded one from another backup.
+    has_rivals = facts.may_have_producers or (facts.is_stranded and facts.may_meet_other_backup)
+    keeps_replace_keys = facts.has_identities or not has_rivals
+
+    return KeptKeys(
+        plain_dedup_ids=needs_plain_ids and not is_foreign,
+        held_dedup_ids=not is_foreign,
+        replace_keys=keeps_replace_keys,
+        shares_replace_keys=keeps_replace_keys and is_foreign,
+    )
+
+
 def decide_archive_run(change: Change, *, has_messages: bool, again: bool) -> Action:
     """Decide how an unfinished undo or replay goes on. `has_messages`: the target is not empty now."""
     action = _SECOND_RUN[change].undo_or_replay

@@ -6,6 +6,7 @@ from typing import Final
 from raftq.api.archive.reader import ArchiveReader, Purge
 from raftq.api.http import identifiers
 from raftq.api.repairs import purge_cache, queue_copy, restore_runs
+from raftq.api.repairs.decisions import KeptKeys, KeyFacts, decide_keys
 from raftq.api.repairs.internal_requests import InternalRequests
 from raftq.api.repairs.run_schemas import UndoRequest
 from raftq.api.repairs.targets import Target
@@ -65,9 +66,15 @@ class UndoStep:
     def salt(self, number: int) -> str:
         return "" if number == 1 else f"{self.store.name} {number}"
 
-    def keeps_dedup_ids(self, run: UndoRun) -> bool:
-        """Return False if the target's producers may use the same dedup ids and replace keys for other jobs."""
-        return run.to is None or Target(self.ctx, self.to_key).is_created_by(run.created_index)
+    def kept_keys(self, run: UndoRun) -> KeptKeys:
+        has_other_name = run.to is not None
+        facts = KeyFacts(
+            may_have_producers=has_other_name,
+            owns_target=has_other_name and Target(self.ctx, self.to_key).is_created_by(run.created_index),
+            has_identities=True,
+            repeats=run.number > 1,
+        )
+        return decide_keys(facts)
 
     def unaddable_settings(self) -> list[str]:
         info = self.target_info()

@@ -139,8 +139,8 @@ async def test_a_finished_copy_supersedes_only_what_is_older_than_its_original(s
 def undoing_as_an_older_release(monkeypatch):
     save = RunStore.save
 
-    def as_new(copy, now_ms, identity, _first, **_):
-        fields = queue_copy.message_fields(copy, now_ms, keeps_dedup_id=True)
+    def as_new(copy, now_ms, kept, identity, _first):
+        fields = queue_copy.message_fields(copy, now_ms, kept)
         return fields | {"enqueued_at_ms": now_ms, "identity": identity.hex()}
 
     with monkeypatch.context() as patch:

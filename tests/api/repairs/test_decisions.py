@@ -1,6 +1,6 @@
 """The decisions of repairs keep their promises for every combination of the facts."""
 
-from itertools import product
+from itertools import filterfalse, product
 from typing import get_args
 
 import pytest
@@ -8,6 +8,8 @@ import pytest
 from raftq.api.repairs.decisions import (
     Change,
     IdentityFacts,
+    KeptKeys,
+    KeyFacts,
     PassFacts,
     PhaseFacts,
     RestoreFacts,
@@ -16,6 +18,7 @@ from raftq.api.repairs.decisions import (
     choose_phase,
     decide_archive_run,
     decide_identities,
+    decide_keys,
     decide_restore,
     owns_target,
 )
@@ -23,6 +26,7 @@ from raftq.api.repairs.decisions import (
 BOOLEANS = False, True
 RESTORES = [RestoreFacts(*values) for values in product(BOOLEANS, get_args(Change), *[BOOLEANS] * 5)]
 IDENTITIES = [IdentityFacts(*values) for values in product(BOOLEANS, repeat=len(IdentityFacts._fields))]
+KEYS = [KeyFacts(*values) for values in product(BOOLEANS, repeat=len(KeyFacts._fields))]
 PASSES = [PassFacts(*values) for values in product(BOOLEANS, repeat=len(PassFacts._fields))]
 PHASES = [PhaseFacts(*values) for values in product(BOOLEANS, repeat=len(PhaseFacts._fields))]
 #: After these changes, a restore would enqueue messages that may have run, or that are back already.
@@ -163,3 +167,39 @@ def test_an_undo_closes_an_open_page_then_copies_signals_then_messages_and_finis
             work = [("page", facts.has_open_page), ("signals", facts.lacks_signals), ("page", facts.has_more_messages)]
             first = next((phase for phase, is_left in work if is_left), "finish")
             assert choose_phase(facts) == first, facts
+
+
+def is_foreign(facts):
+    return facts.may_have_producers and not facts.owns_target
+
+
+def test_no_copy_keeps_a_dedup_id_in_a_queue_of_other_producers():
+    for facts in filter(is_foreign, KEYS):
+        assert not decide_keys(facts).plain_dedup_ids
+        assert not decide_keys(facts).held_dedup_ids
+
+
+def test_elsewhere_a_copy_loses_only_a_dedup_id_for_which_the_target_could_drop_it():
+    for facts in filterfalse(is_foreign, KEYS):
+        may_pass_for_its_original = not facts.has_identities and not facts.is_stranded
+        assert decide_keys(facts).plain_dedup_ids == (not may_pass_for_its_original and not facts.repeats), facts
+        assert decide_keys(facts).held_dedup_ids
+
+
+def test_a_copy_with_an_identity_keeps_its_replace_key_and_warns_in_a_queue_of_other_producers():
+    for facts in KEYS:
+        if facts.has_identities:
+            assert decide_keys(facts).replace_keys
+        assert decide_keys(facts).shares_replace_keys == (facts.has_identities and is_foreign(facts)), facts
+
+
+def test_a_copy_without_an_identity_keeps_its_replace_key_only_where_it_can_replace_no_other_job():
+    for facts in KEYS:
+        if not facts.has_identities:
+            may_replace = facts.may_have_producers or (facts.is_stranded and facts.may_meet_other_backup)
+            assert decide_keys(facts).replace_keys != may_replace, facts
+
+
+def test_an_ordinary_repair_keeps_all_ids_and_keys():
+    facts = KeyFacts(may_have_producers=False, owns_target=False, has_identities=True, repeats=False)
+    assert decide_keys(facts) == KeptKeys(True, True, True, shares_replace_keys=False)

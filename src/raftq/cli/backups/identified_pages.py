@@ -46,7 +46,7 @@ class IdentifiedPages:
         if isinstance(first.clock, int) and not self._target.is_own_backup:
             first = FirstEnqueue(source.clock_name(first.clock), first.at_ms)
         identity = copy_identities.of_copy(copy, source.scope_in(self._target.state), source.queue, salt)
-        fields = identified_fields(copy, time.time() * 1000, identity, first, is_again=bool(salt))
+        fields = identified_fields(copy, time.time() * 1000, self._target.kept_keys, identity, first)
         fields["dedup_expires_at_ms"] = copy.dedup_expires_ms
         if self._target.is_own_backup and not salt:
             message = copy.message

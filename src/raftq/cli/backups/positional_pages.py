@@ -53,10 +53,7 @@ class PositionalPages:
         self._first_new_sequence = {item.number: item.next_sequence for item in self._state.partitions}
 
     def fields(self, copy: MessageCopy) -> dict[str, Any]:
-        fields = message_fields(copy, time.time() * 1000, keeps_dedup_id=True)
-        if self.again and self.is_stranded and self._target.message_count:
-            fields["replace_key"] = None  # an older message would win if another backup has added it since
-        return fields
+        return message_fields(copy, time.time() * 1000, self._target.kept_keys)
 
     async def send(
         self, page: Sequence[MessageCopy], outgoing: Sequence[Outgoing | None], page_id: str, partition: int | None

@@ -13,14 +13,9 @@ from msgspec import UNSET
 
 from raftq.api.http import identifiers
 from raftq.api.repairs import signal_copy
+from raftq.api.repairs.decisions import KeyFacts, decide_keys
 from raftq.api.repairs.page_sender import Outgoing
-from raftq.api.repairs.queue_copy import (
-    CopyReport,
-    DefinitionCopier,
-    drop_dedup_id,
-    paginate,
-    replace_key_warning,
-)
+from raftq.api.repairs.queue_copy import CopyReport, DefinitionCopier, paginate, replace_key_warning
 from raftq.cli.backups import restore_target
 from raftq.cli.backups.identified_pages import IdentifiedPages
 from raftq.cli.backups.positional_pages import PositionalPages
@@ -147,20 +142,30 @@ class QueueCopier:
         has_identities = state.salt is not UNSET
         is_own_backup = has_identities and provenance.scope_in(state) == state.cluster_id
         has_other_name = name not in (self._source_name, identifiers.queue_name(provenance.queue))
+        message_count = 0 if stats is None else stats["ready"] + stats["delayed"] + stats["leased"]
+        key_facts = KeyFacts(
+            may_have_producers=has_other_name and not has_created,
+            owns_target=state.created is True,
+            has_identities=has_identities,
+            repeats=bool(state.salt),
+            is_stranded=self._is_stranded,
+            may_meet_other_backup=self._again and message_count > 0,
+        )
+
         # A message keeps its queue number across a recovery or a full restore.
         numbers = {partition.number for partition in state.partitions}
         return RestoreTarget(
             name=name,
             state=state,
             is_new=stats is None,
-            message_count=0 if stats is None else stats["ready"] + stats["delayed"] + stats["leased"],
+            message_count=message_count,
             keeps_partitions=keeps_partitions,
             has_identities=has_identities,
             is_own_backup=is_own_backup,
             is_intact=is_own_backup and provenance.numbers <= numbers,
             may_have_originals=not numbers.isdisjoint(provenance.numbers),
             has_other_name=has_other_name,
-            has_own_producers=has_other_name and not has_created,
+            kept_keys=decide_keys(key_facts),
         )
 
     def _warn_of_originals(self, target: RestoreTarget) -> None:
@@ -258,7 +263,7 @@ class QueueCopier:
                 self.report.leave_out("started_job")  # such a request could only make the job ready
                 outgoing.append(None)
             elif item.obsolete is None:
-                outgoing.append(Outgoing.of(item, queue, self._fields(target, pages, item)))
+                outgoing.append(Outgoing.of(item, queue, pages.fields(item)))
             else:
                 self.report.leave_out(item.obsolete)
                 self.report.superseded += item.obsolete == "replaced"
@@ -276,26 +281,11 @@ class QueueCopier:
             self.report.has_later_steps |= bool(item.fields["then"] or item.fields.get("dead_letter_then"))
 
     def _warn_of_keys(self, target: RestoreTarget, outgoing: Sequence[Outgoing | None]) -> None:
-        if not target.is_foreign or self._has_warned_of_keys:
+        if not target.kept_keys.shares_replace_keys or self._has_warned_of_keys:
             return
         if any(item is not None and item.fields["replace_key"] is not None for item in outgoing):
             echo(replace_key_warning(target.name), err=True)
             self._has_warned_of_keys = True
-
-    def _fields(self, target: RestoreTarget, pages: _Pages, item: MessageCopy) -> dict[str, Any]:
-        """Return the fields of a copy, without an id or a key that could cost the target a job."""
-        fields = pages.fields(item)
-
-        # Without an identity, the target takes a lost job for a duplicate of itself. A stranded job never was in
-        # the target, and needs its id to meet a producer's repetition.
-        keeps_plain_id = self._is_stranded or target.has_identities
-        keeps_id = keeps_plain_id or item.dedup_until is not None
-        if target.is_foreign or not keeps_id:
-            drop_dedup_id(fields)
-
-        if target.has_own_producers and not target.has_identities:  # the copy could replace a producer's message
-            fields["replace_key"] = None
-        return fields
 
     def _may_be_in_target(self, item: MessageCopy) -> bool:
         """The copy of an older job cannot be left out: the purge before its undo may have reached the target too."""

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from raftq.api.repairs import restore_schemas
+from raftq.api.repairs.decisions import KeptKeys
 from raftq.cli.common.output import echo
 from raftq.client.errors import Forbidden, Refused
 from raftq.node.exit_codes import Exit, Fatal
@@ -36,13 +37,7 @@ class RestoreTarget:
     #: Whether the queue may be the one in the backup, or its successor after a recovery or a full restore.
     may_have_originals: bool
     has_other_name: bool
-    #: True for an existing queue of another name, whose producers may use the same ids and keys for other jobs.
-    has_own_producers: bool
-
-    @property
-    def is_foreign(self) -> bool:
-        """Whether this is a queue of another name that no run of this restore is known to have created."""
-        return self.has_own_producers and self.state.created is not True
+    kept_keys: KeptKeys
 
 
 async def check_missing(
