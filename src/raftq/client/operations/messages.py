@@ -18,7 +18,7 @@ from raftq.client.connection.nodes.cluster_identity import (
     required_cluster,
 )
 from raftq.client.connection.request_ids import FRESH, RequestId, RequestOptions, reply_cache_seconds, request_fields
-from raftq.client.encoding import edited_calls, kinds
+from raftq.client.encoding import kinds
 from raftq.client.encoding.body_encoding import as_new_message, encode, prepare_messages
 from raftq.client.encoding.tracing import producer_span
 from raftq.client.errors import Forbidden, NotFound, RaftqError, Refused
@@ -41,7 +41,6 @@ from raftq.client.models import (
     Transacted,
 )
 from raftq.client.operations.base import BaseOperations, Consistency, message_path, queue_path
-from raftq.client.operations.former_receipts import settle_others, transaction_refusal
 from raftq.client.operations.message_pages import search_pages
 from raftq.client.operations.settle import SettleOperations
 from raftq.client.producing.dropped_message_warnings import reads_body, warn_of_duplicate_parts, warn_of_own_duplicate
@@ -267,7 +266,9 @@ class MessageOperations(BaseOperations, SettleOperations):
             with only_at_issuer(self._cluster_identity, receipts):
                 done = await self._post("/v1/transactions", {"operations": encoded, **request}, Transacted)
         except FormerReceipts:
-            raise transaction_refusal(self._cluster_identity, encoded) from None
+            from raftq.client.operations import former_receipts  # imported lazily: few clients leave a cluster
+
+            raise former_receipts.transaction_refusal(self._cluster_identity, encoded) from None
         for operation, result in zip(encoded, done.operations, strict=False):
             if isinstance(enqueue := operation.get("enqueue"), Enqueue):
                 warn_of_duplicate_parts(enqueue.queue, enqueue.messages, result.messages)
@@ -475,6 +476,8 @@ class MessageOperations(BaseOperations, SettleOperations):
         self, queue: str, message_id: str, body: Any, attributes: Mapping[str, Attribute] | None
     ) -> Any:
         """Compare the new body with the stored message, and return what to send. Raises like `edit_message`."""
+        from raftq.client.encoding import edited_calls  # imported lazily: few programs edit messages
+
         kind = kinds.kind_of_value(body)
         needs_check = kind is not None or self._coding.is_used
         if not (needs_check or edited_calls.may_lack_notes(body)):
@@ -536,7 +539,9 @@ class MessageOperations(BaseOperations, SettleOperations):
             with only_at_issuer(self._cluster_identity, receipts_in(fields)):
                 return await self._exchange(api_request, Results, body)
         except FormerReceipts:
-            return await settle_others(
+            from raftq.client.operations import former_receipts  # imported lazily: few clients leave a cluster
+
+            return await former_receipts.settle_others(
                 self._cluster_identity, fields, partial(self._send, queue, verb, request=request)
             )
 
