@@ -10,7 +10,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.connection.http.transport import Exchange
 from raftq.client.connection.request_retries import Patience
 from raftq.client.consuming import consumer as consumer_module
-from raftq.client.consuming import leases
+from raftq.client.consuming import leases, prefetch_size
 from raftq.client.consuming.consumer import Consumer
 from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.errors import LeaseLost, NotFound, OutcomeUnknown, Refused, Unavailable
@@ -386,7 +386,7 @@ async def test_a_late_lease_is_extended_before_its_message_is_handled(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The answers to two lease requests are late. The first lease has expired, the second one has not."""
-    monkeypatch.setattr(consumer_module, "LATE_FRACTION", -1.0)
+    monkeypatch.setattr(prefetch_size, "LATE_FRACTION", -1.0)
     passing = iter([31, 20])
 
     class Slow(AsyncClient):

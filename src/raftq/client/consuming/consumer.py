@@ -12,20 +12,20 @@ of two. Such a request never waits for messages, since the confirmation of the a
 """
 
 import asyncio
-import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from operator import attrgetter
 from typing import Any, NamedTuple, NoReturn, Protocol
 
 from raftq.client.connection.event_loop_binding import running_loop
-from raftq.client.connection.http.traffic import TRANSFER_FRACTION, LeaseBudget, SlowTransfer
+from raftq.client.connection.http.traffic import LeaseBudget, SlowTransfer
 from raftq.client.connection.nodes.cluster_identity import ClusterIdentity, ClusterLeft, only_in
 from raftq.client.connection.request_ids import unique_id
 from raftq.client.connection.request_retries import RequestSender
 from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.consuming.lease import Lease, WorkSpec
 from raftq.client.consuming.leases import CLOSE_SECONDS, Leases
+from raftq.client.consuming.prefetch_size import PrefetchSize, is_late, next_request_size_max
 from raftq.client.consuming.settlements import REQUEST_SECONDS, CarriedAcks
 from raftq.client.encoding.codec import encoded_checkpoints
 from raftq.client.errors import OutcomeUnknown, RaftqError, Unavailable
@@ -40,17 +40,6 @@ MESSAGES_MAX = 1000
 #: from when it sent the request, so a longer wait would leave too little of the lease.
 WAIT_SECONDS = 20.0
 WAIT_FRACTION = 0.3
-#: A lease response is late if it arrives after this fraction of the lease duration. The leases of a late response are
-#: extended before any task gets the messages.
-LATE_FRACTION = 0.5
-#: Adaptive prefetch: the consumption rate is measured over at least RATE_WINDOW_SECONDS, and the buffer holds about
-#: PREFETCH_SECONDS of messages at that rate.
-RATE_WINDOW_SECONDS = 0.05
-PREFETCH_SECONDS = 0.1
-#: If lease requests are slow, the buffer lasts for this many of them instead, but at most for PREFETCH_SECONDS_MAX. A
-#: buffer that runs empty during each request lowers the measured rate, and would shrink until nothing is prefetched.
-PREFETCH_REQUESTS = 3
-PREFETCH_SECONDS_MAX = 1.0
 #: A lease request carries acks if it and the prefetch buffer have at most this many messages. With more, the jobs
 #: already share their requests.
 CARRY_MESSAGES_MAX = 4
@@ -148,7 +137,7 @@ class Consumer:
         """
         self._prefetcher.work = work
         if is_shared:
-            self._prefetcher.is_adaptive = True
+            self._prefetcher.size.is_adaptive = True
 
     def next_prefetched(self) -> Delivery | None:
         """Called by a worker to take the next message, if that needs no waiting."""
@@ -185,7 +174,7 @@ class Consumer:
 
     def resume_prefetch(self) -> None:
         """Called by a worker to undo `suspend_prefetch`."""
-        self._prefetcher.is_suspended = False
+        self._prefetcher.size.resume()
 
     async def close(self) -> None:
         """End the iteration and release the prefetched messages.
@@ -259,26 +248,12 @@ class Prefetcher:
         self._groups = groups
         self._wait_for_queue = wait_for_queue
         self.work = WorkSpec(f"the work on {queue}")
-        #: Whether the number of prefetched messages follows the consumption rate. If not, it is `_prefetch_max`.
-        self.is_adaptive = prefetch is None
-        self._prefetch_max = sys.maxsize if prefetch is None else prefetch
-        #: Number of messages to prefetch at present, and whether the queue has a rate limit or `max_leased`. Nothing is
-        #: prefetched until a lease response has shown that the queue has neither.
-        self._prefetch_target = 0
-        self.is_limited = False
-        #: True while prefetching is switched off by `Consumer.suspend_prefetch`.
-        self.is_suspended = False
+        self.size = PrefetchSize(prefetch)
         #: See `Consumer.next_of_many` and `Consumer.max_leased`.
         self.request_size_min = 1
         self.max_leased: int | None = None
-        #: Number of messages that tasks have taken; that number at the last rate measurement; and the time of that
-        #: measurement.
+        #: Number of messages that tasks have taken.
         self._taken = 0
-        self._measured = 0
-        self._measured_at = 0.0
-        #: The durations of the last two lease requests. A request that got fewer messages than it asked for counts as
-        #: 0, since it may have waited for them. Only the shorter duration is used, so a single delay has no effect.
-        self._request_seconds = 0.0, 0.0
         #: True while a call of `_release_idle` is scheduled.
         self._idle_timer_set = False
         #: Buffer of prefetched messages. After the iteration has ended, it holds an end marker: None after a normal
@@ -399,8 +374,7 @@ class Prefetcher:
         return [item for item in items if isinstance(item, Delivery)]
 
     def suspend(self) -> None:
-        self.is_suspended = True
-        self._prefetch_target = 0
+        self.size.suspend()
         self._release_buffered(keep_count=self._waiting + 1)
 
     def release_all(self, *taken: Delivery) -> list[asyncio.Future[str]]:
@@ -442,26 +416,16 @@ class Prefetcher:
         Refilling the buffer earlier would cause many small, inefficient requests.
         """
         free = self._free_capacity()
-        if free > 0 and (free * 2 >= self._prefetch_target or self._ready.empty()):
+        if free > 0 and (free * 2 >= self.size.count or self._ready.empty()):
             self._needs_messages.set()
             if self._task is None and self._closing is None:
                 self._client.leases.close_consumers[self.close] = self._queue
                 self._task = asyncio.create_task(self._run())
 
-    def _adapt_prefetch(self) -> None:
-        """Set the prefetch size to the number of messages that the tasks consume in PREFETCH_SECONDS, or during
-        PREFETCH_REQUESTS lease requests if that is longer.
-
-        With short jobs that is many messages. With long jobs it is none, which leaves the messages in the queue for
-        other workers.
-        """
-        now = asyncio.get_running_loop().time()
-        if now - self._measured_at > RATE_WINDOW_SECONDS:
-            seconds = max(PREFETCH_SECONDS, min(PREFETCH_REQUESTS * min(self._request_seconds), PREFETCH_SECONDS_MAX))
-            count = int((self._taken - self._measured) * seconds / (now - self._measured_at))
-            self._prefetch_target = min(count, self._prefetch_max)
-            self._measured = self._taken
-            self._measured_at = now
+    @property
+    def is_limited(self) -> bool:
+        """Whether the queue has a rate limit or `max_leased`, as of the last lease response."""
+        return self.size.is_limited
 
     @property
     def is_polling(self) -> bool:
@@ -473,7 +437,7 @@ class Prefetcher:
         return self._client._caller.discovery.cluster  # noqa: SLF001 - `LeasingClient` declares it
 
     def _free_capacity(self) -> int:
-        return self._prefetch_target + self._waiting - self._ready.qsize()
+        return self.size.count + self._waiting - self._ready.qsize()
 
     async def _run(self) -> None:
         try:
@@ -484,8 +448,7 @@ class Prefetcher:
                     self._releases = [release for release in self._releases if not release.done()]
 
                 self._needs_messages.clear()
-                if self.is_adaptive and not (self.is_limited or self.is_suspended):
-                    self._adapt_prefetch()
+                self.size.before_request(asyncio.get_running_loop().time(), self._taken)
                 if (free := self._free_capacity()) > 0:
                     acks = self._take_acks(free)
                     await self._fetch(min(max(free, self.request_size_min), self._request_size_max), acks)
@@ -500,7 +463,7 @@ class Prefetcher:
         """Return the acks that a lease request for `count` messages should carry, if any."""
         if self.max_leased is not None:  # the request would take the freed lease from the long poll whose turn it is
             return None
-        is_small = max(count, self.request_size_min, self._prefetch_target) <= CARRY_MESSAGES_MAX
+        is_small = max(count, self.request_size_min, self.size.count) <= CARRY_MESSAGES_MAX
         if is_small:
             return self._client.leases.take_acks(self._queue, self._cluster)
         return None
@@ -530,9 +493,10 @@ class Prefetcher:
                 messages = await self._lease_persistently(request, wait_seconds)
 
         seconds = asyncio.get_running_loop().time() - request.sent_at
-        self._adapt_request_size(len(messages), seconds)
-        may_have_waited = len(messages) != count
-        self._request_seconds = self._request_seconds[1], 0.0 if may_have_waited else seconds
+        self.size.on_response(seconds, is_full=len(messages) == count)
+        if messages:
+            size_max = next_request_size_max(self._request_size_max, len(messages), seconds, self._lease_seconds)
+            self._limit_request_size(size_max)
         await self._buffer(request, messages)
         self._request = None
 
@@ -552,19 +516,6 @@ class Prefetcher:
 
         self._limit_request_size(1)
         return []
-
-    def _adapt_request_size(self, count: int, seconds: float) -> None:
-        """Take note that `count` messages have arrived after `seconds`.
-
-        A failover makes a response late too. The next quick response then lifts the limit again.
-        """
-        if not count:
-            return
-        fitting_count = int(count * self._lease_seconds * TRANSFER_FRACTION / max(seconds, 0.001))
-        if seconds > self._lease_seconds * LATE_FRACTION:
-            self._limit_request_size(max(fitting_count, 1))
-        else:  # the time may have passed in a long poll, so it never lowers the limit
-            self._limit_request_size(max(self._request_size_max, fitting_count))
 
     @property
     def _request_size_max(self) -> int:
@@ -615,20 +566,16 @@ class Prefetcher:
         leases = self._client.leases
         now = asyncio.get_running_loop().time()
         sent_at = request.sent_at - (leases.check_suspension() - request.suspended_seconds)
-        is_late = now - sent_at > self._lease_seconds * LATE_FRACTION
-        leased_at = now if is_late else sent_at
+        was_late = is_late(now - sent_at, self._lease_seconds)
+        leased_at = now if was_late else sent_at
         until = leased_at + self._lease_seconds
         # True if this request leased extra messages to prefetch, but the response shows that `max_leased` has been set
         # on the queue meanwhile. The extra messages would use up that limit, so they are released below.
         has_surplus = False
         if messages:
-            has_surplus = self._prefetch_target > 0 and messages[0].max_leased is not None
-            self.is_limited = messages[0].rate_limited
+            has_surplus = self.size.count > 0 and messages[0].max_leased is not None
+            self.size.on_messages(is_limited=messages[0].rate_limited)
             self.max_leased = messages[0].max_leased
-            if self.is_limited or self.is_suspended:
-                self._prefetch_target = 0
-            elif not self.is_adaptive:
-                self._prefetch_target = self._prefetch_max
 
         new_leases = [
             Lease(message, leases, self._queue, self._lease_seconds, until, request.cluster) for message in messages
@@ -644,7 +591,7 @@ class Prefetcher:
             lease.schedule_check(now + CHECK_SECONDS)
         leases.hold(new_leases)
 
-        if is_late and new_leases:
+        if was_late and new_leases:
             try:
                 await leases.extend(new_leases)
             except RaftqError:
@@ -699,7 +646,7 @@ class Prefetcher:
         left = self._ready.qsize()
         if self._closing is not None or not left:
             return
-        fixed_count = 0 if self.is_adaptive else self._prefetch_target
+        fixed_count = self.size.fixed_count
         keep_count = max(newly_taken + self._waiting, fixed_count)
         if keep_count < left:
             self._release_buffered(keep_count)
