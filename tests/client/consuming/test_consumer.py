@@ -10,7 +10,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.connection.http.transport import Exchange
 from raftq.client.connection.request_retries import Patience
 from raftq.client.consuming import consumer as consumer_module
-from raftq.client.consuming import leases, prefetch_size
+from raftq.client.consuming import leases, message_buffer, prefetch_size
 from raftq.client.consuming.consumer import Consumer
 from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.errors import LeaseLost, NotFound, OutcomeUnknown, Refused, Unavailable
@@ -137,7 +137,7 @@ async def test_waiting_tasks_get_new_messages_with_a_large_prefetch(client: Asyn
 async def test_messages_that_no_task_takes_go_back_to_the_queue(
     client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(consumer_module, "IDLE_SECONDS", 0.02)
+    monkeypatch.setattr(message_buffer, "IDLE_SECONDS", 0.02)
     await client.define_queue(QUEUE)
     async with Consumer(client, QUEUE) as consumer, asyncio.timeout(90):
         with pytest.raises(TimeoutError):
@@ -158,7 +158,7 @@ async def test_messages_that_no_task_takes_go_back_to_the_queue(
 async def test_messages_that_the_program_asked_to_prefetch_are_kept(
     client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(consumer_module, "IDLE_SECONDS", 0.0)
+    monkeypatch.setattr(message_buffer, "IDLE_SECONDS", 0.0)
     await filled(client, 9)
     async with Consumer(client, QUEUE, prefetch=3) as consumer:
         for _ in range(9):
@@ -186,7 +186,7 @@ async def test_nothing_is_prefetched_from_a_queue_with_a_rate_limit(
 async def test_a_consumer_keeps_no_spare_messages_once_the_queue_gets_max_leased(
     node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(consumer_module, "IDLE_SECONDS", 3600)
+    monkeypatch.setattr(message_buffer, "IDLE_SECONDS", 3600)
     await filled(client, 1)
     async with Consumer(client, QUEUE, prefetch=50) as consumer:
         await (await anext(consumer)).ack()
@@ -276,7 +276,7 @@ async def test_a_message_for_a_waiting_task_is_not_returned_as_idle(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The message arrives in the pass of the event loop in which the consumer looks for idle ones."""
-    monkeypatch.setattr(consumer_module, "IDLE_SECONDS", 0.0)
+    monkeypatch.setattr(message_buffer, "IDLE_SECONDS", 0.0)
 
     class Scripted(AsyncClient):
         answers: Iterator[list[LeasedMessage]]

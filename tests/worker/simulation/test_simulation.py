@@ -194,7 +194,7 @@ PLANTED_BUGS = {
         (
             "client.consuming.consumer.Consumer.serve = lambda *_, **__: None\n"
             "raftq.client.consuming.consumer.Prefetcher._release_idle = "
-            "lambda self, _: (self._release_buffered(1), self._start_idle_timer())"
+            "lambda self, _: (self._release_buffered(1), self.buffer.start_idle_timer(self._release_idle))"
         ),
     ),
 }

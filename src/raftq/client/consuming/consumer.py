@@ -25,6 +25,7 @@ from raftq.client.connection.request_retries import RequestSender
 from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.consuming.lease import Lease, WorkSpec
 from raftq.client.consuming.leases import CLOSE_SECONDS, Leases
+from raftq.client.consuming.message_buffer import MessageBuffer
 from raftq.client.consuming.prefetch_size import PrefetchSize, is_late, next_request_size_max
 from raftq.client.consuming.settlements import REQUEST_SECONDS, CarriedAcks
 from raftq.client.encoding.codec import encoded_checkpoints
@@ -43,8 +44,6 @@ WAIT_FRACTION = 0.3
 #: A lease request carries acks if it and the prefetch buffer have at most this many messages. With more, the jobs
 #: already share their requests.
 CARRY_MESSAGES_MAX = 4
-#: The consumer keeps only as many prefetched messages as its tasks have taken in this time, and releases the others.
-IDLE_SECONDS = 2.0
 #: If a message has waited in a worker for this long, the worker asks whether it was cancelled before its job starts.
 #: The job waits at most this long for the response.
 CHECK_SECONDS = 1.0
@@ -145,7 +144,7 @@ class Consumer:
 
     def peek_prefetched(self) -> list[Delivery]:
         """Called by the transport for Celery to find suspected poison messages before it starts other tasks."""
-        return self._prefetcher.buffered()
+        return self._prefetcher.buffer.peek()
 
     async def next_of_many(self, count: int) -> Delivery:
         """Called by a worker that collects a list. Like `anext`, but a lease request asks for `count` messages."""
@@ -249,18 +248,10 @@ class Prefetcher:
         self._wait_for_queue = wait_for_queue
         self.work = WorkSpec(f"the work on {queue}")
         self.size = PrefetchSize(prefetch)
+        self.buffer = MessageBuffer()
         #: See `Consumer.next_of_many` and `Consumer.max_leased`.
         self.request_size_min = 1
         self.max_leased: int | None = None
-        #: Number of messages that tasks have taken.
-        self._taken = 0
-        #: True while a call of `_release_idle` is scheduled.
-        self._idle_timer_set = False
-        #: Buffer of prefetched messages. After the iteration has ended, it holds an end marker: None after a normal
-        #: close, or the error that ended the iteration.
-        self._ready: asyncio.Queue[Delivery | Exception | None] = asyncio.Queue()
-        #: Number of tasks that wait for a message.
-        self._waiting = 0
         self._needs_messages = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._closing: asyncio.Task[None] | None = None
@@ -273,43 +264,16 @@ class Prefetcher:
         #: handled before them.
         self._releases: list[asyncio.Future[str]] = []
 
-    async def next(self) -> Delivery | None:
+    def next(self) -> Awaitable[Delivery | None]:
         """Wait for the next delivery.
 
         Return None once the consumer is closed. Raises the error that ended the iteration.
         """
-        while True:
-            self._waiting += 1
-            try:
-                # While a lease request is in flight, `_run` makes this check when the response arrives.
-                if self._request is None:
-                    self._fetch_if_needed()
-                item = await self._ready.get() if self._ready.empty() else self._ready.get_nowait()
-            finally:
-                self._waiting -= 1
-            if isinstance(item, Delivery):
-                if lease_of(item).take(self.work):
-                    self._taken += 1
-                    return item
-                continue
-            self._ready.put_nowait(item)  # put the end marker back for the next caller
-            if item is not None:
-                raise item
-            return None
+        return self.buffer.take(self.work, self._fetch_if_needed)
 
     def next_prefetched(self) -> Delivery | None:
         """Like `next`, but return None instead of waiting, and at the end of the iteration."""
-        while not self._ready.empty():
-            item = self._ready.get_nowait()
-            if not isinstance(item, Delivery):
-                self._ready.put_nowait(item)  # nothing follows the end marker, so the order is kept
-                return None
-            if self._request is None:
-                self._fetch_if_needed()
-            if lease_of(item).take(self.work):
-                self._taken += 1
-                return item
-        return None
+        return self.buffer.take_nowait(self.work, self._fetch_if_needed)
 
     async def poll(self, next_message: Awaitable[Delivery], wait_seconds: float) -> Delivery | None:
         """Await the consumer's `anext`, but return None after an empty response. No other task may be waiting.
@@ -355,7 +319,7 @@ class Prefetcher:
         with suppress(TimeoutError, RaftqError):  # without a response, the jobs run
             async with asyncio.timeout(CHECK_SECONDS), self._checking:
                 if any(lease.check_at <= now() < lease.expires_at for lease in waiting):
-                    held = [lease for lease in (*waiting, *map(lease_of, self.buffered())) if not lease.is_lost]
+                    held = [lease for lease in (*waiting, *map(lease_of, self.buffer.peek())) if not lease.is_lost]
                     try:
                         await leases.extend(held)
                     finally:
@@ -367,15 +331,9 @@ class Prefetcher:
                 lease.lose("it has expired before its job could start")
                 leases.release([lease])
 
-    def buffered(self) -> list[Delivery]:
-        items = [self._ready.get_nowait() for _ in range(self._ready.qsize())]
-        for item in items:
-            self._ready.put_nowait(item)
-        return [item for item in items if isinstance(item, Delivery)]
-
     def suspend(self) -> None:
         self.size.suspend()
-        self._release_buffered(keep_count=self._waiting + 1)
+        self._release_buffered(keep_count=self.buffer.waiting + 1)
 
     def release_all(self, *taken: Delivery) -> list[asyncio.Future[str]]:
         return self._release([*taken, *self._remove_buffered(keep_count=0)])
@@ -391,7 +349,7 @@ class Prefetcher:
 
     async def _close(self) -> None:
         if self._task is None:  # nothing was leased, and the client may already be closed
-            self._ready.put_nowait(None)
+            self.buffer.end()
             return
         self._task.cancel()
         await asyncio.wait([self._task])
@@ -403,9 +361,7 @@ class Prefetcher:
                 # receipts, so that they are released below.
                 if self._request is not None:
                     await self._buffer(self._request, await self._lease(self._request, wait_seconds=0))
-        left = [self._ready.get_nowait() for _ in range(self._ready.qsize())]
-        self._ready.put_nowait(None)
-        self._release([item for item in left if isinstance(item, Delivery)])
+        self._release(self.buffer.close())
         if self._releases:
             await asyncio.wait(self._releases, timeout=CLOSE_SECONDS)
         self._client.leases.close_consumers.pop(self.close, None)
@@ -415,8 +371,11 @@ class Prefetcher:
 
         Refilling the buffer earlier would cause many small, inefficient requests.
         """
+        if self._request is not None:  # `_run` makes this check when the response arrives
+            return
+
         free = self._free_capacity()
-        if free > 0 and (free * 2 >= self.size.count or self._ready.empty()):
+        if free > 0 and (free * 2 >= self.size.count or not self.buffer):
             self._needs_messages.set()
             if self._task is None and self._closing is None:
                 self._client.leases.close_consumers[self.close] = self._queue
@@ -437,7 +396,7 @@ class Prefetcher:
         return self._client._caller.discovery.cluster  # noqa: SLF001 - `LeasingClient` declares it
 
     def _free_capacity(self) -> int:
-        return self.size.count + self._waiting - self._ready.qsize()
+        return self.size.count + self.buffer.waiting - len(self.buffer)
 
     async def _run(self) -> None:
         try:
@@ -448,16 +407,16 @@ class Prefetcher:
                     self._releases = [release for release in self._releases if not release.done()]
 
                 self._needs_messages.clear()
-                self.size.before_request(asyncio.get_running_loop().time(), self._taken)
+                self.size.before_request(asyncio.get_running_loop().time(), self.buffer.taken)
                 if (free := self._free_capacity()) > 0:
                     acks = self._take_acks(free)
                     await self._fetch(min(max(free, self.request_size_min), self._request_size_max), acks)
                     if self._poll is None:
                         self._fetch_if_needed()
-                    elif self._ready.empty() and not self._poll.timeout.expired():
+                    elif not self.buffer and not self._poll.timeout.expired():
                         self._poll.timeout.reschedule(0)
         except Exception as error:
-            self._ready.put_nowait(error)
+            self.buffer.end(error)
 
     def _take_acks(self, count: int) -> CarriedAcks | None:
         """Return the acks that a lease request for `count` messages should carry, if any."""
@@ -609,13 +568,12 @@ class Prefetcher:
             if delivery.needs_result and NEEDS_CODEC in delivery.attributes and leases.coding.codec is None:
                 decode_error = "their results go to a worker with a codec, and this program has no codec"
             if decode_error is None:
-                self._ready.put_nowait(delivery)
+                self.buffer.put(delivery)
             else:
                 self._release_undecodable(delivery, decode_error)
         if has_surplus:
-            self._release_buffered(keep_count=self._waiting)
-        if not self._idle_timer_set:
-            self._start_idle_timer()
+            self._release_buffered(keep_count=self.buffer.waiting)
+        self.buffer.start_idle_timer(self._release_idle)
 
     def _release_undecodable(self, delivery: Delivery, decode_error: str) -> None:
         """Release a message that this client cannot decode, so that another consumer can take it.
@@ -631,27 +589,18 @@ class Prefetcher:
         )
         self._client.leases.release([lease_of(delivery)], UNDECODABLE_DELAY_SECONDS)
 
-    def _start_idle_timer(self) -> None:
-        self._idle_timer_set = True
-        asyncio.get_running_loop().call_later(IDLE_SECONDS, self._release_idle, self._taken)
-
-    def _release_idle(self, taken: int) -> None:
-        """Timer callback that keeps only as many prefetched messages as the tasks have taken in IDLE_SECONDS, since
-        another worker may be free. A fixed `prefetch` is kept too.
-
-        taken: the total number of messages that tasks had taken when the timer was set.
+    def _release_idle(self, newly_taken: int) -> None:
+        """Keep only as many prefetched messages as the tasks have taken during the idle timer, since another worker may
+        be free. A fixed `prefetch` is kept too.
         """
-        self._idle_timer_set = False
-        newly_taken = self._taken - taken
-        left = self._ready.qsize()
-        if self._closing is not None or not left:
+        if self._closing is not None or not self.buffer:
             return
-        fixed_count = self.size.fixed_count
-        keep_count = max(newly_taken + self._waiting, fixed_count)
-        if keep_count < left:
+
+        keep_count = max(newly_taken + self.buffer.waiting, self.size.fixed_count)
+        if keep_count < len(self.buffer):
             self._release_buffered(keep_count)
-        if keep_count > fixed_count:
-            self._start_idle_timer()
+        if keep_count > self.size.fixed_count:
+            self.buffer.start_idle_timer(self._release_idle)
 
     def _release_buffered(self, keep_count: int) -> None:
         """Release all prefetched messages after the first `keep_count`."""
@@ -659,13 +608,10 @@ class Prefetcher:
 
     def _remove_buffered(self, keep_count: int) -> list[Delivery]:
         """Remove and return all prefetched messages after the first `keep_count`."""
-        waiting = [self._ready.get_nowait() for _ in range(self._ready.qsize())]
-        deliveries = [item for item in waiting if isinstance(item, Delivery)]
-        for item in [*deliveries[:keep_count], *(item for item in waiting if not isinstance(item, Delivery))]:
-            self._ready.put_nowait(item)
-        if self._waiting and self._request is None:
+        removed = self.buffer.remove_after(keep_count)
+        if self.buffer.waiting:
             self._fetch_if_needed()  # a task that was about to wake up for a removed message goes on waiting
-        return deliveries[keep_count:]
+        return removed
 
     def _release(self, deliveries: Sequence[Delivery]) -> list[asyncio.Future[str]]:
         """Release messages whose work has not started, before any further message is leased."""
