@@ -360,7 +360,7 @@ class Prefetcher:
                 # The cancelled request may have leased messages. Repeat it with the same request id to get their
                 # receipts, so that they are released below.
                 if self._request is not None:
-                    await self._buffer(self._request, await self._lease(self._request, wait_seconds=0))
+                    await self._receive(self._request, await self._lease(self._request, wait_seconds=0))
         self._release(self.buffer.close())
         if self._releases:
             await asyncio.wait(self._releases, timeout=CLOSE_SECONDS)
@@ -456,7 +456,7 @@ class Prefetcher:
         if messages:
             size_max = next_request_size_max(self._request_size_max, len(messages), seconds, self._lease_seconds)
             self._limit_request_size(size_max)
-        await self._buffer(request, messages)
+        await self._receive(request, messages)
         self._request = None
 
     async def _lease_persistently(self, request: _Request, wait_seconds: float) -> list[LeasedMessage]:
@@ -514,20 +514,15 @@ class Prefetcher:
             raise
         return None
 
-    async def _buffer(self, request: _Request, messages: Sequence[LeasedMessage]) -> None:
-        """Add leased messages to the prefetch buffer.
-
-        If the response was late, the leases may have expired or be about to, so they are extended first.
-        """
+    async def _receive(self, request: _Request, messages: Sequence[LeasedMessage]) -> None:
+        """Add the messages of a lease response to the buffer, or release them."""
         if request.cluster is not self._cluster:  # the client has left it meanwhile, so the leases are lost
             return
 
-        leases = self._client.leases
         now = asyncio.get_running_loop().time()
-        sent_at = request.sent_at - (leases.check_suspension() - request.suspended_seconds)
+        sent_at = request.sent_at - (self._client.leases.check_suspension() - request.suspended_seconds)
         was_late = is_late(now - sent_at, self._lease_seconds)
-        leased_at = now if was_late else sent_at
-        until = leased_at + self._lease_seconds
+
         # True if this request leased extra messages to prefetch, but the response shows that `max_leased` has been set
         # on the queue meanwhile. The extra messages would use up that limit, so they are released below.
         has_surplus = False
@@ -536,10 +531,27 @@ class Prefetcher:
             self.size.on_messages(is_limited=messages[0].rate_limited)
             self.max_leased = messages[0].max_leased
 
-        new_leases = [
-            Lease(message, leases, self._queue, self._lease_seconds, until, request.cluster) for message in messages
-        ]
+        deliveries = self._hold(messages, request.cluster, now, leased_at=now if was_late else sent_at)
+        if was_late and not await self._extend_or_release(deliveries):
+            return
+        if self._releases:
+            self._release(deliveries)
+            return
+
+        self._buffer_decodable(deliveries)
+        if has_surplus:
+            self._release_buffered(keep_count=self.buffer.waiting)
+        self.buffer.start_idle_timer(self._release_idle)
+
+    def _hold(
+        self, messages: Sequence[LeasedMessage], cluster: ClusterIdentity, now: float, *, leased_at: float
+    ) -> list[Delivery]:
+        """Build the lease and the delivery of each message. From now on, the client extends these leases."""
+        leases = self._client.leases
+        until = leased_at + self._lease_seconds
+        new_leases = [Lease(message, leases, self._queue, self._lease_seconds, until, cluster) for message in messages]
         deliveries = list(map(Delivery, messages, new_leases, strict=False))
+
         for message, lease in zip(messages, new_leases, strict=True):
             if message.expires_at_ms is not None:
                 # Count from the node's time of the lease, since this machine's wall clock may be wrong. A message
@@ -549,31 +561,36 @@ class Prefetcher:
                     lease.expire_at(now + left_seconds)
             lease.schedule_check(now + CHECK_SECONDS)
         leases.hold(new_leases)
+        return deliveries
 
-        if was_late and new_leases:
-            try:
-                await leases.extend(new_leases)
-            except RaftqError:
-                leases.release(new_leases)
-                return
-        if self._releases:
-            self._release(deliveries)
-            return
+    async def _extend_or_release(self, deliveries: Sequence[Delivery]) -> bool:
+        """Extend the leases of a late response, before any task gets a message. Return False if they were released."""
+        leases = self._client.leases
+        late_leases = [lease_of(delivery) for delivery in deliveries]
+        try:
+            if late_leases:
+                await leases.extend(late_leases)
+        except RaftqError:
+            leases.release(late_leases)
+            return False
+        return True
+
+    def _buffer_decodable(self, deliveries: Sequence[Delivery]) -> None:
+        """Add the messages to the buffer, and release those that this client cannot decode."""
+        coding = self._client.leases.coding
         for delivery in deliveries:
-            decode_error = leases.coding.decode_error(delivery.body)
+            decode_error = coding.decode_error(delivery.body)
             if decode_error is None and delivery.progress is not None:
-                decode_error = leases.coding.decode_error(encoded_checkpoints(delivery.progress))
+                decode_error = coding.decode_error(encoded_checkpoints(delivery.progress))
             if decode_error is None and delivery.signal is not None:  # a ciphertext would count as a true value
-                decode_error = leases.coding.decode_error(delivery.signal)
-            if delivery.needs_result and NEEDS_CODEC in delivery.attributes and leases.coding.codec is None:
+                decode_error = coding.decode_error(delivery.signal)
+            if delivery.needs_result and NEEDS_CODEC in delivery.attributes and coding.codec is None:
                 decode_error = "their results go to a worker with a codec, and this program has no codec"
+
             if decode_error is None:
                 self.buffer.put(delivery)
             else:
                 self._release_undecodable(delivery, decode_error)
-        if has_surplus:
-            self._release_buffered(keep_count=self.buffer.waiting)
-        self.buffer.start_idle_timer(self._release_idle)
 
     def _release_undecodable(self, delivery: Delivery, decode_error: str) -> None:
         """Release a message that this client cannot decode, so that another consumer can take it.
