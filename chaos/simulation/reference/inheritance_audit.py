@@ -2,7 +2,8 @@
 
 from collections.abc import Collection, Iterable
 
-from raftq.queues import retries, versions
+from raftq.common import queue_names
+from raftq.queues import versions
 from raftq.queues.inherited_retention import Retentions
 from raftq.queues.invariants import raise_invariant_broken
 from raftq.queues.records import QueueRecord
@@ -12,7 +13,7 @@ def check(retentions: Retentions, queues: Iterable[QueueRecord], partitions: Col
     """`partitions` has the keys of all partitions."""
     by_name = {queue.key.rpartition(".")[0] if queue.key in partitions else queue.key: queue for queue in queues}
     for key, inheritance in retentions.inherited.items():
-        is_allowed = version >= versions.IMPLICIT_DEAD_LETTERS and key == retries.implicit_key(inheritance.source)
+        is_allowed = version >= versions.IMPLICIT_DEAD_LETTERS and key == queue_names.implicit_key(inheritance.source)
         if not is_allowed or key not in by_name:
             raise_invariant_broken(f"{key} is no implicit dead-letter queue, and has {inheritance}")
 

@@ -18,3 +18,9 @@ def with_suffix(name: str, suffix: str) -> str:
 def implicit_dead_letter_queue(name: str) -> str:
     """Return the name of the queue that keeps the failed messages of a queue without `dead_letter_queue`."""
     return with_suffix(name, ".dead")
+
+
+def implicit_key(key: str) -> str:
+    """Return the key of `QUEUE.dead`. A key is `NAMESPACE/NAME`, and `key` is not that of a partition."""
+    namespace, _, name = key.partition("/")
+    return f"{namespace}/{implicit_dead_letter_queue(name)}"

@@ -7,7 +7,8 @@ messages all fail.
 from collections.abc import Callable
 from typing import NamedTuple
 
-from raftq.queues import retries, versions
+from raftq.common import queue_names
+from raftq.queues import versions
 from raftq.queues.records import QueueKey, QueueRecord
 from raftq.queues.state import State
 
@@ -33,7 +34,7 @@ def find_full(state: State, queue: QueueRecord, lookup: Callable[[str], QueueRec
     if not queue.dead_lettered or state.cluster.version < versions.FULL_DEAD_LETTERS:
         return None
 
-    key = retries.implicit_key(state.whole_queue_key(queue.key))
+    key = queue_names.implicit_key(state.whole_queue_key(queue.key))
     is_own = queue.settings.dead_letter_queue in (None, key)
     dead = lookup(state.first_queue_key(key)) if is_own else None
     if dead is None:

@@ -76,17 +76,11 @@ def backoff_delay_ms(backoff: Backoff, failures: int) -> int:
     return delay
 
 
-def implicit_key(key: str) -> str:
-    """Return the key of `QUEUE.dead`. `key` is not that of a partition."""
-    namespace, _, name = key.partition("/")
-    return f"{namespace}/{queue_names.implicit_dead_letter_queue(name)}"
-
-
 def dead_letter_key(state: State, key: str, settings: QueueSettings) -> str | None:
     """Return the key of the queue that gets the messages which are rejected or reach `max_failures`, or None."""
     if settings.dead_letter_queue is not None or state.cluster.version < versions.IMPLICIT_DEAD_LETTERS:
         return settings.dead_letter_queue
-    return implicit_key(state.whole_queue_key(key))
+    return queue_names.implicit_key(state.whole_queue_key(key))
 
 
 def dead_letter_queue(state: State, meta: Meta, queue: QueueRecord) -> QueueRecord | None:

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from raftq.common import queue_names
 from raftq.queues import commands as c
 from raftq.queues import message_format, retries, versions
 from raftq.queues.features.quarantine.quarantines import holding_queue
@@ -98,7 +99,7 @@ def test_the_longest_names_get_different_queues_that_clients_can_name(driver: Dr
     for key in sources:
         reject_new(driver, key)
 
-    targets = [retries.implicit_key(key) for key in sources]
+    targets = [queue_names.implicit_key(key) for key in sources]
     assert [driver.info(key).ready for key in targets] == [1, 1]
     assert [len(key.removeprefix("default/")) for key in targets] == [NAME_CHARACTERS_MAX] * 2
 

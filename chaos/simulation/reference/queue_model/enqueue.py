@@ -14,7 +14,8 @@ from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
 from raftq.chaos.simulation.reference.queue_model.signals import wake_if_signalled
 from raftq.chaos.simulation.reference.queue_state import Message, MessageId, Queue, size_of
-from raftq.queues import commands, message_format, retries, versions
+from raftq.common import queue_names
+from raftq.queues import commands, message_format, versions
 from raftq.queues.commands import Enqueue, EnqueuePart, InBatch, QueueSettings, Waits
 from raftq.queues.features import message_options, redrives
 from raftq.queues.features.message_history import Move
@@ -33,7 +34,7 @@ def check_new_messages(
 
 
 def _has_full_dead_letters(model: ModelState, queue: Queue) -> bool:
-    own_key = retries.implicit_key(model.whole_key(queue.key))
+    own_key = queue_names.implicit_key(model.whole_key(queue.key))
     has_used_own = queue.counts["dead_lettered"] and model.dead_letters_to(queue) == own_key
     if model.version < versions.FULL_DEAD_LETTERS or not has_used_own:
         return False

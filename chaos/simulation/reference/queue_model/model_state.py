@@ -7,7 +7,8 @@ from raftq.chaos.simulation.reference import queue_state
 from raftq.chaos.simulation.reference.batch_model import Batches
 from raftq.chaos.simulation.reference.message_options import MessageOptions
 from raftq.chaos.simulation.reference.queue_state import Message, MessageId, Partitioned, Queue, Topic
-from raftq.queues import commands, replies, retries, versions
+from raftq.common import queue_names
+from raftq.queues import commands, replies, versions
 from raftq.queues.features.backups import BackupRecord
 from raftq.queues.features.external_ids import Rank, Source
 from raftq.queues.features.quarantine.quarantines import Quarantine, holding_queue
@@ -83,7 +84,7 @@ class ModelState(ABC):
     def dead_letters_to(self, queue: Queue) -> str | None:
         """Return the key of the queue that gets the failed messages of `queue`, or None if they are discarded."""
         has_implicit_queue = self.version >= versions.IMPLICIT_DEAD_LETTERS
-        implicit = retries.implicit_key(self.whole_key(queue.key)) if has_implicit_queue else None
+        implicit = queue_names.implicit_key(self.whole_key(queue.key)) if has_implicit_queue else None
         return queue.settings.dead_letter_queue or implicit
 
     def owner_of_queue(self, key: str) -> str:

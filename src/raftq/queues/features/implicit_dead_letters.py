@@ -9,6 +9,7 @@ Invariant: while a source exists, the `Inheritance` of its implicit queue has th
 
 from typing import override
 
+from raftq.common import queue_names
 from raftq.queues import dead_letter_limit, keys, leases, retries
 from raftq.queues.command_base import Refused
 from raftq.queues.dead_letter_limit import FullDeadLetters
@@ -31,7 +32,7 @@ class ImplicitDeadLetters(Feature):
         self._end_inheritance(queue.settings.dead_letter_queue)
 
         source = self._state.whole_queue_key(queue.key)
-        if is_new and queue.settings.dead_letter_queue is None and target.key == retries.implicit_key(source):
+        if is_new and queue.settings.dead_letter_queue is None and target.key == queue_names.implicit_key(source):
             self._retentions.put(target.key, Inheritance(source, self._retentions.of(queue)))
             self._pass_on(target)
 
@@ -60,7 +61,7 @@ class ImplicitDeadLetters(Feature):
         """Give the retention of `queue` to its implicit queue, and on to those that this one has in turn."""
         while self._retentions.inherited:
             current = Inheritance(self._state.whole_queue_key(queue.key), self._retentions.of(queue))
-            key = retries.implicit_key(current.source)
+            key = queue_names.implicit_key(current.source)
             stored = self._retentions.inherited.get(key)
             if stored is None or stored.source != current.source or stored == current:
                 return
