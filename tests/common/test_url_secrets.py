@@ -4,6 +4,7 @@ import json
 import string
 import traceback
 from http.client import InvalidURL
+from unittest.mock import Mock
 from urllib.parse import quote, urlsplit
 from urllib.request import urlopen
 
@@ -11,7 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftq.common.url_secrets import printable_urls, without_secrets
+from raftq.common import url_secrets
+from raftq.common.url_secrets import START_CHARACTERS, printable_urls, start_without_secrets, without_secrets
 from raftq.common.urls import node_urls
 
 
@@ -138,3 +140,73 @@ def test_a_password_that_urllib_takes_for_a_port_is_hidden(rest: str) -> None:
 
     for error in opening.value, splitting.value:
         assert password not in without_secrets("".join(traceback.format_exception(error)))
+
+
+def searched_as_a_whole(text: str) -> str:
+    """Apply each pattern to the whole text, without hints and blocks."""
+    patterns = [url_secrets._TOKEN, url_secrets._PASSWORD, url_secrets._PIECE]
+    patterns += [url_secrets._BAD_NUMBER] * bool(url_secrets._BAD_PORT.search(text))
+    for pattern in [*patterns, url_secrets._PARAMETER]:
+        text = pattern.sub(lambda found: f"{found[1] or found[2]}***", text)
+    return text
+
+
+SECRET_TEXTS = [
+    "postgres://shop:Q7Q7Q7@db/shop",
+    "postgres://shop:Q7/Q7Q7@db/shop",
+    f"https://{'Q7' * 10}@github.com/",
+    f"https://api.telegram.org/bot1:{'Q7' * 10}/send",
+    "/a?api_key=Q7Q7Q7&amp;auth[Token]=Q7Q7",
+    "/a%3Fauth%5Bpasswd%5d%3dQ7Q7",
+    "nonnumeric port: 'Q7Q7'",
+    "Invalid port: 'Q7Q7'",
+    "Port could not be cast to integer value as 'Q7Q7'",
+    "Failed to parse: 'shop:Q7Q7'",
+    'invalid percent-encoded token: "Q7%Q7"',
+    "adapters were found for 'shop:Q7Q7@db'",
+    "NonHttpUrlClientError: shop:Q7Q7@db",
+    "failed to resolve host 'Q7Q7@db'",
+    f"for int() with base 10: 'Q7Q7' {'and ' * 30} port can't be converted",
+]
+
+
+@pytest.mark.parametrize("secret", SECRET_TEXTS)
+def test_neither_the_end_of_a_block_nor_the_cut_of_a_long_text_leaves_a_piece_of_a_secret(secret: str) -> None:
+    for limit, hide in (1024, without_secrets), (START_CHARACTERS, start_without_secrets):
+        for padding in range(limit - len(secret) - 2, limit + 2):
+            hidden = hide(f"{'x' * padding} {secret} and more")
+            assert not {"Q", "7"} & set(hidden), padding
+
+
+@given(
+    st.lists(
+        st.sampled_from([*SECRET_TEXTS, *'@:/=" \n\\', "x" * 500, "x " * 250]) | st.text(string.printable, max_size=5),
+        max_size=12,
+    ).map("".join)
+)
+def test_the_fast_search_hides_what_the_patterns_find_in_the_whole_text(text: str) -> None:
+    assert without_secrets(text) == searched_as_a_whole(text)
+
+
+HINTED = url_secrets._TOKEN, url_secrets._PASSWORD, url_secrets._PIECE, url_secrets._PARAMETER
+
+
+@given(st.one_of(st.from_regex(pattern, alphabet=string.printable) for pattern in HINTED))
+def test_each_match_of_a_pattern_has_its_hint(text: str) -> None:
+    assert without_secrets(text) == searched_as_a_whole(text)
+
+
+def test_the_slow_patterns_search_only_the_blocks_that_may_have_a_secret(monkeypatch: pytest.MonkeyPatch) -> None:
+    spies = {name: Mock(wraps=getattr(url_secrets, name)) for name in ("_TOKEN", "_PASSWORD", "_PIECE", "_PARAMETER")}
+    for name, spy in spies.items():
+        monkeypatch.setattr(url_secrets, name, spy)
+
+    page = '<a href="https://shop.example/list?page=1&amp;size=20">the keywords</a> ' * 5000
+    assert without_secrets(f"{page}https://a:b@c/?key=d {page}") == f"{page}https://a:***@c/?key=*** {page}"
+    assert sum(len(call.args[1]) for spy in spies.values() for call in spy.sub.call_args_list) < 4000
+
+
+def test_only_a_long_text_is_shortened() -> None:
+    start = "x" * (START_CHARACTERS + 5)
+    assert [start_without_secrets(text) for text in ("", "a b", start)] == ["", "a b", start]
+    assert start_without_secrets(f"{start} rest") == f"{start} ..."

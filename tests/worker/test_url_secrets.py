@@ -12,8 +12,10 @@ from raftq import AsyncClient, Patience, RaftqError, Reject, Worker
 from raftq.cli.workers.log_formats import set_format
 from raftq.client.log import Log
 from raftq.client.models import BackedUp
+from raftq.common import url_secrets
 from raftq.requests import REASON_BYTES_MAX
 from raftq.testing import Recorder
+from raftq.worker.processes.remote_errors import RemoteError
 from tests.support.waiting import until
 from tests.worker.memory_worker import drain, with_memory_node
 
@@ -160,3 +162,66 @@ def test_extra_fields_of_a_json_log_have_no_secrets_at_any_depth():
 
     assert (line["url"], line["request"], line["error"]) == (HIDDEN, {"urls": [HIDDEN], HIDDEN: 200}, HIDDEN)
     assert request == {"urls": [URL], URL: 200}
+
+
+@pytest.fixture
+def searched(monkeypatch):
+    """The texts that were searched for secrets."""
+
+    def hide(text, whole_text, real=url_secrets._hide):
+        texts.append(text)
+        return real(text, whole_text)
+
+    texts = []
+    monkeypatch.setattr(url_secrets, "_hide", hide)
+    return texts
+
+
+@pytest.mark.parametrize("log_format", ["text", "json"])
+@with_memory_node
+async def test_a_long_error_and_each_log_line_are_searched_once(client, searched, monkeypatch, log_format):
+    page = f"{URL} {'word ' * 20_000} END {URL}"
+    handler = logging.StreamHandler(stream := io.StringIO())
+    set_format(handler, log_format)
+    monkeypatch.setattr(logging.root, "handlers", [handler])
+    worker = Worker(client, retries=0, dead_letter_queue="dead", keep_log=True)
+
+    @worker.handler("jobs")
+    async def fetch() -> None:
+        logging.getLogger("shop").warning("%s OF THE PROGRAM", URL)
+        Log("raftq.worker").warning("%s OF RAFTQ", URL)
+        raise OSError(page)
+
+    await fetch.aenqueue()
+    await drain(worker)
+
+    for mark in "END http", " OF THE PROGRAM", " OF RAFTQ":
+        is_logged = mark in stream.getvalue()
+        assert (mark, is_logged, sum(mark in text and "%s" not in text for text in searched)) == (mark, True, 1)
+    assert "SECRET" not in stream.getvalue() + str(await failures(client))
+
+
+@pytest.mark.parametrize("log_format", ["text", "json"])
+def test_a_message_that_a_filter_changes_is_searched_again(log_format, monkeypatch):
+    def append_url(record):
+        record.msg += f" {URL}"
+        return True
+
+    handler = logging.StreamHandler(stream := io.StringIO())
+    set_format(handler, log_format)
+    handler.addFilter(append_url)
+    monkeypatch.setattr(logging.root, "handlers", [handler])
+    Log("raftq.worker").error("cannot reach")
+    assert f"cannot reach {HIDDEN}" in stream.getvalue()
+
+
+def test_a_long_error_of_a_handler_process_keeps_the_end_of_its_text():
+    error = PageError("word " * 5000)
+    assert str(RemoteError.of(error).error()) == str(error)
+
+
+class PageError(Exception):
+    """Pickle would append the status again."""
+
+    def __init__(self, page):
+        super().__init__(f"{page} (status 500)")

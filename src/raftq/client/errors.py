@@ -20,10 +20,10 @@ If something may have happened, the client never raises NotApplied. An error wit
 """
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeGuard
 
-from raftq.common.url_secrets import without_secrets
+from raftq.common.url_secrets import start_without_secrets, without_secrets
 
 #: The `type` of every problem document of every release begins with this.
 NODE_TYPES = "https://raftq.dev/problems/"
@@ -64,10 +64,19 @@ def reword(text: str, words: Iterable[tuple[str, str]]) -> str:
 def one_line(error: BaseException) -> str:
     """Return the type and message of an exception in one line, without the secrets of URLs.
 
-    The message of a group begins with its members.
+    The message of a group begins with its members. A long message is shortened.
     """
-    text = _group_text(error) if is_plain_group(error) else text_of(error)
-    text = without_secrets(text).replace("\n", " ")
+    return _line_of(error, start_without_secrets)
+
+
+def raw_line(error: BaseException) -> str:
+    """Like `one_line`, but with the whole message and its secrets. It serves only to compare two exceptions."""
+    return _line_of(error, str)
+
+
+def _line_of(error: BaseException, prepare: Callable[[str], str]) -> str:
+    text = _group_text(error, prepare) if is_plain_group(error) else text_of(error)
+    text = prepare(text).replace("\n", " ")
     return f"{type(error).__name__}: {text}" if text else type(error).__name__
 
 
@@ -92,8 +101,8 @@ def _join_members(texts: Iterable[str]) -> str:
     return "; ".join(different)
 
 
-def _group_text(group: BaseExceptionGroup[BaseException]) -> str:
-    members = _join_members(map(one_line, _leaves(group)))
+def _group_text(group: BaseExceptionGroup[BaseException], prepare: Callable[[str], str]) -> str:
+    members = _join_members(_line_of(leaf, prepare) for leaf in _leaves(group))
     return members if group.message in ("", _TASK_GROUP_MESSAGE) else f"{members} ({group.message})"
 
 

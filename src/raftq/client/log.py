@@ -7,6 +7,7 @@ import queue
 import threading
 import time
 from contextlib import suppress
+from weakref import WeakKeyDictionary
 
 from raftq.common.url_secrets import without_secrets
 
@@ -20,6 +21,8 @@ FLUSH_TIMEOUT_SECONDS = 5.0
 #: Native thread id of a client's background thread -> the `LogForwarder` of that thread. The native id is used because
 #: under gevent it is the same for all greenlets of a thread.
 _logs: dict[int, LogForwarder] = {}
+#: A record of raftq -> its message without secrets. An attribute of the record would show in logs as an `extra` field.
+_hidden_messages = WeakKeyDictionary[logging.LogRecord, str]()
 
 
 class Log(logging.LoggerAdapter[logging.Logger]):
@@ -53,10 +56,17 @@ def _hide_secrets(record: logging.LogRecord) -> bool:
     """Change only a message that has a secret, since tools group records by their template. The exception stays."""
     with suppress(Exception):  # the handler meets the same error, and reports it
         message = record.getMessage()
-        if (hidden := without_secrets(message)) != message:
+        hidden = message if has_no_secrets(record, message) else without_secrets(message)
+        if hidden != message:
             record.msg = hidden
             record.args = ()
+        _hidden_messages[record] = hidden
     return True
+
+
+def has_no_secrets(record: logging.LogRecord, message: str) -> bool:
+    """Return whether this message of the record was already searched. A program's filter may have changed it since."""
+    return _hidden_messages.get(record) == message
 
 
 def is_of_raftq(record: logging.LogRecord) -> bool:

@@ -5,7 +5,7 @@ it to a body or a result. The command also imports this module on a Python that 
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 MASK = "***"
@@ -70,17 +70,64 @@ _PIECE = re.compile(
 )
 _BAD_PORT = re.compile(r"nonnumeric port|Invalid port|port can't be converted")
 _BAD_NUMBER = re.compile(r"""(for int\(\) with base 10: ')[^\s'"\\]+""")
+# The patterns above need about 0.2 seconds for a megabyte. So each runs only where a fast search has found its hint: a
+# piece that each of its matches contains.
+_PIECE_HINTS = (" port: '", " value as '", "to parse: '", "encoded token: ", "found for '", "ClientError: ", " host '")
+#: The last three characters of each name in _PARAMETER, and the `=` behind them.
+_PARAMETER_HINT = re.compile(
+    r"=(?<=(?:key|ken|ret|ord|swd|ure|ial|sig|pwd|ass|uth|pid|jwt|..\]|%5D)=)",
+    re.IGNORECASE,
+)
+#: No match of _TOKEN, _PASSWORD or _PARAMETER contains a space or a double quote, so none crosses the end of a block.
+_BLOCK = re.compile(r'.{1,1024}[^\s"]*', re.DOTALL)
+_REST_OF_WORD = re.compile(r'[^\s"]*')
+#: `start_without_secrets` ends with the word that passes this length.
+START_CHARACTERS = 8192
+
 _SCHEME = re.compile(r"[^:]*://")
 _NEXT_URL = re.compile(r",(?=\s*\w+://)")
 
 
 def without_secrets(text: str) -> str:
     """Hide the password of each URL in the text, and the values of query parameters such as `api_key` and `token`."""
-    for pattern in (_TOKEN, _PASSWORD, _PIECE):
-        text = pattern.sub(lambda found: f"{found[1] or found[2]}{MASK}", text)
-    if _BAD_PORT.search(text):  # the cause of that error repeats the piece
-        text = _BAD_NUMBER.sub(rf"\1{MASK}", text)
-    return _PARAMETER.sub(rf"\1{MASK}", text)
+    return _hide(text, text)
+
+
+def start_without_secrets(text: str) -> str:
+    """Like `without_secrets`, but leave out the rest of a long text. The cut is between two words, and so in no URL."""
+    rest_of_word = _REST_OF_WORD.match(text, START_CHARACTERS)
+    if rest_of_word is None or rest_of_word.end() == len(text):
+        return without_secrets(text)
+    return f"{_hide(text[: rest_of_word.end()], text)} ..."
+
+
+def _hide(text: str, whole_text: str) -> str:
+    text = _hide_in_blocks(_TOKEN, _may_have_credentials, text)
+    text = _hide_in_blocks(_PASSWORD, _may_have_credentials, text)
+    if any(hint in text for hint in _PIECE_HINTS):
+        text = _PIECE.sub(_masked, text)
+    if _BAD_NUMBER.search(text) and _BAD_PORT.search(whole_text):  # the cause of that error repeats the piece
+        text = _BAD_NUMBER.sub(_masked, text)
+    return _hide_in_blocks(_PARAMETER, _may_have_parameter, text)
+
+
+def _hide_in_blocks(pattern: re.Pattern[str], may_match: Callable[[str], bool], text: str) -> str:
+    if not may_match(text):
+        return text
+    return "".join(pattern.sub(_masked, block) if may_match(block) else block for block in _BLOCK.findall(text))
+
+
+def _may_have_credentials(text: str) -> bool:
+    return "@" in text or "/bot" in text
+
+
+def _may_have_parameter(text: str) -> bool:
+    return "%3D" in text or "%3d" in text or _PARAMETER_HINT.search(text) is not None
+
+
+def _masked(found: re.Match[str]) -> str:
+    """Each alternative of a pattern has one group, with the text before the secret."""
+    return f"{found[1] or found[2]}{MASK}"
 
 
 def hidden_failure_fields(fields: Mapping[str, Any]) -> dict[str, str]:

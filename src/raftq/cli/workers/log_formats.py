@@ -6,19 +6,22 @@ import time
 from typing import Any
 
 from raftq.client.consuming.current_delivery import current_delivery
-from raftq.client.log import is_of_raftq
+from raftq.client.log import has_no_secrets, is_of_raftq
 from raftq.common.systemd_journal import with_priorities
 from raftq.common.terminals import escape_lines
 from raftq.common.url_secrets import without_secrets
 from raftq.worker.log_fields import NAMES as FIELD_NAMES
 from raftq.worker.log_fields import LogFields
+from raftq.worker.logs.log_capture import hiding_formatters
 
 _FIELDS = LogFields()
 
 
 def set_format(handler: logging.Handler, log_format: str) -> None:
     handler.addFilter(_FIELDS)
-    handler.setFormatter(with_priorities(_JsonFormatter() if log_format == "json" else _TextFormatter()))
+    formatter = with_priorities(_JsonFormatter() if log_format == "json" else _TextFormatter())
+    handler.setFormatter(formatter)
+    hiding_formatters.add(formatter)
 
 
 class _TextFormatter(logging.Formatter):
@@ -38,7 +41,9 @@ class _TextFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         """Escape raftq's own records, which quote messages and errors. The application may use colors on purpose."""
-        text = without_secrets(super().format(record))
+        text = super().format(record)
+        searched = len(self.formatMessage(record)) if has_no_secrets(record, record.message) else 0
+        text = text[:searched] + without_secrets(text[searched:])
         return escape_lines(text) if is_of_raftq(record) else text
 
 
@@ -48,7 +53,8 @@ class _JsonFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         timestamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created)) + f".{record.msecs:03.0f}Z"
         level = record.levelname.lower()
-        event = without_secrets(record.getMessage())
+        message = record.getMessage()
+        event = message if has_no_secrets(record, message) else without_secrets(message)
         line: dict[str, Any] = {"time": timestamp, "level": level, "logger": record.name, "event": event}
         if record.exc_info:
             line["exception"] = without_secrets(self.formatException(record.exc_info))

@@ -23,7 +23,7 @@ from raftq.client.lease_guard.guard import GuardSlot
 from raftq.client.log import Log
 from raftq.client.models import LeasedMessage, Transacted
 from raftq.client.transactions import Operation
-from raftq.common.url_secrets import without_secrets
+from raftq.common.url_secrets import start_without_secrets, without_secrets
 from raftq.requests import REASON_BYTES_MAX
 
 #: How long a worker's ack waits for further acks, so that they share a request.
@@ -500,7 +500,7 @@ def _failure_fields(reason: str | None, traceback: str | None) -> dict[str, str 
 
 def _truncate_reason(reason: str) -> str:
     """Hide the secrets of a reason's URLs, and truncate it to the number of bytes that a node stores."""
-    return without_secrets(reason).encode(errors="replace")[:REASON_BYTES_MAX].decode(errors="ignore")
+    return start_without_secrets(reason).encode(errors="replace")[:REASON_BYTES_MAX].decode(errors="ignore")
 
 
 def _is_too_late(error: Exception) -> bool:

@@ -12,6 +12,7 @@ from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final, Protocol
+from weakref import WeakSet
 
 from raftq.client.consuming.current_delivery import current_delivery
 from raftq.common.url_secrets import without_secrets
@@ -107,6 +108,16 @@ def _copy_of(record: logging.LogRecord) -> logging.LogRecord:
     return copied
 
 
+#: The formatters of `raftq worker`, whose lines need no second search for secrets.
+hiding_formatters = WeakSet[logging.Formatter]()
+
+
+def _hidden(handler: logging.Handler, line: str) -> str:
+    """A subclass of a handler may have a `format` that does not use its formatter."""
+    is_hidden = type(handler) in _PLAIN_HANDLERS and handler.formatter in hiding_formatters
+    return line if is_hidden else without_secrets(line)
+
+
 class _Tap:
     def __init__(self) -> None:
         self.handler: logging.Handler | None = None
@@ -119,7 +130,7 @@ class _Tap:
         with sink.guard:
             token = current_sink.set(None)  # a `__str__` may log
             try:
-                sink.add(without_secrets(handler.format(_copy_of(record))))
+                sink.add(_hidden(handler, handler.format(_copy_of(record))))
             except Exception:  # noqa: S110 - the handler meets the same error, and reports it
                 pass
             finally:
@@ -130,7 +141,7 @@ class _Tap:
         """Stands in for the `format` of a plain handler. Formatting twice would be most of the cost of a kept log."""
         line = logging.Handler.format(handler, record)
         if handler is self.handler and (sink := own_sink()) is not None:
-            sink.add(without_secrets(line))
+            sink.add(_hidden(handler, line))
         return line
 
     def remove(self) -> None:

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from raftq.client.encoding.tracebacks import Frame, RemoteCause, cause_of, from_first_own_frame, stacks_of
-from raftq.client.errors import is_plain_group, one_line, text_of
+from raftq.client.errors import is_plain_group, one_line, raw_line, text_of
 from raftq.worker.processes.pickling import UnknownErrorClass, safe_pickle, safe_unpickle
 
 
@@ -19,7 +19,7 @@ class RemoteError(NamedTuple):
 
     pickled: bytes
     parts: _Parts
-    #: The result of `one_line`, by which a faithful copy is recognized.
+    #: The result of `raw_line`, by which a faithful copy is recognized.
     line: str
     #: The formatted traceback, and the file and line at which the exception was raised.
     trace: str
@@ -31,12 +31,12 @@ class RemoteError(NamedTuple):
     def of(cls, error: BaseException) -> RemoteError:
         frames = traceback.extract_tb(error.__traceback__)
         pickled = safe_pickle(error)
-        line = one_line(error)
+        line = raw_line(error)
 
         # A faithful copy lacks the attributes that the class leaves out of its pickle. Its parts are still needed,
         # since the other process may be unable to import the class.
         copy = safe_unpickle(pickled)
-        is_faithful = type(copy) is type(error) and one_line(copy) == line
+        is_faithful = type(copy) is type(error) and raw_line(copy) == line
         return cls(
             pickled,
             _Parts.of(error, _attributes(copy if is_faithful else error)),
@@ -57,12 +57,12 @@ class RemoteError(NamedTuple):
     def _copy(self) -> BaseException:
         found = safe_unpickle(self.pickled)
         unpickled = found if isinstance(found, BaseException) and _can_be_logged(found) else None
-        if unpickled is not None and one_line(unpickled) == self.line:
+        if unpickled is not None and raw_line(unpickled) == self.line:
             return unpickled
 
         classes = self.parts.known_classes()
         rebuilt = self.parts.rebuild(classes[0])
-        if rebuilt is not None and one_line(rebuilt) == self.line and _can_be_logged(rebuilt):
+        if rebuilt is not None and raw_line(rebuilt) == self.line and _can_be_logged(rebuilt):
             return rebuilt
 
         # The text of a good copy can differ too, as with the address of an object.
