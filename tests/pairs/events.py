@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from dataclasses import make_dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 from unittest import mock
@@ -12,7 +13,7 @@ from unittest import mock
 import pytest
 import tomlkit
 
-from raftq import DeadLetter, Enqueue, Grant, Message, NewMessage, NextMessage, Refused
+from raftq import DeadLetter, Enqueue, Grant, Message, NewMessage, NextMessage, Refused, Worker
 from raftq.cli.check.scan import check_workers
 from raftq.node.local.polling import wait_until
 from raftq.worker.failures import queue_setup, unfit_jobs
@@ -198,6 +199,33 @@ def leave_to_this_release(scenario: Scenario, queue: str) -> None:
 
     if scenario.depth(queue):
         scenario.work(before_start=lambda: scenario.await_(refuse()))
+
+
+def refuse_body_in_older_release(scenario: Scenario, queue: str) -> None:
+    """The handler of an older release cannot read the bodies. None may become a dead letter, or wait for its delay."""
+    older, refused = Worker(scenario.clients[1], app_version="older"), []
+    body_type = make_dataclass(getattr(scenario.body_type, "__name__", "Body"), [("removed_field", int)])
+
+    async def job(body: body_type) -> None:
+        raise AssertionError(f"the older release has read {body}")
+
+    async def stop_after(delivery: Any, *arguments: Any, real: Any = unfit_jobs.next_delay_seconds) -> float | None:
+        if not refused:  # a second stop would cancel the release
+            older.stop()
+        refused.append(delivery.id)
+        return await real(delivery, *arguments)
+
+    def refuse() -> None:
+        older.handler(queue, concurrency=1, prefetch=0)(job)
+        with mock.patch.multiple(
+            unfit_jobs, DELAY_SECONDS_MIN=unfit_jobs.DELAY_SECONDS_MAX, next_delay_seconds=stop_after
+        ):
+            scenario.await_(asyncio.wait_for(older.run(signals=False), WAIT_SECONDS))
+        story = scenario.root.story(refused[0])
+        assert any("another release" in hold.text for hold in story.holds), story
+
+    if scenario.depth(queue):
+        scenario.work(before_start=refuse)
 
 
 def raise_limit(scenario: Scenario, queue: str, retries: int = 70) -> None:
@@ -465,6 +493,7 @@ FAILURE = {
     "lease compared with holds": Steps(second=compare_holds_with_lease),
     "lone attempt": Steps(second=run_alone_after_crash),
     "another release": Steps(second=leave_to_this_release),
+    "invalid body": Steps(second=refuse_body_in_older_release),
     "redrive": Steps(second=reject_and_redrive),
     "retry_on": Steps(second=reject_find_and_redrive),
     "edit": Steps(second=reject_and_edit),

@@ -66,8 +66,14 @@ INEXPRESSIBLE = [
     "send=declared schedule, group=two",
     "send=declared schedule, codec=sender only",
     # Only raftq's own workers name their release.
-    "failure=another release, handler=SQS consumer|Recorder",
-    "failure=another release, send=Celery task",
+    "failure=another release|invalid body, handler=SQS consumer|Recorder",
+    "failure=another release|invalid body, send=Celery task",
+    # An invalid body waits only in a handler's queue that has no `dead_letter_queue`, which these rows set.
+    "failure=invalid body, kinds=task|named task",
+    f"failure=invalid body, {_TASKS}",
+    "failure=invalid body, queue=SQS FIFO",
+    "failure=invalid body, meanwhile=raised limit",
+    "failure=invalid body, event=delete + restore",
     # Only a running worker of raftq cleans up after a job, and Django's tasks have no middleware.
     "state=*, handler=SQS consumer|plain take|Recorder",
     f"state=*, {_TASKS}|Celery task",
@@ -96,7 +102,7 @@ INEXPRESSIBLE = [
     "handler=plain take, lifespan=*",
     "handler=plain take, checkpoint=*",
     "handler=plain take, send=declared schedule",
-    "handler=plain take, failure=retry_on|another release|lone attempt",
+    "handler=plain take, failure=retry_on|another release|invalid body|lone attempt",
     # A Django task has only a priority and `run_after`. One backend sends and runs it, without a codec.
     f"{_TASKS}, option=attributes|delay|expiry|dedup id|unique job|replace key|follow-up|batch part|JSON text",
     f"{_TASKS}, option=error callback",

@@ -235,11 +235,12 @@ class Program:
 
     @property
     def dead_letter_setting(self) -> str | None:
-        """The `dead_letter_queue`. A fair queue has none, unless tasks or the scenario's steps would set one."""
+        """The `dead_letter_queue`. Two rows have none, unless tasks or the scenario's steps would set one."""
         rows = self.rows
         has_tasks = self.is_task or "task" in rows["send"]
         is_set_later = rows["meanwhile"] == "raised limit" or rows["event"] == "delete + restore"
-        return None if rows["queue"] == "fair" and not has_tasks and not is_set_later else self.dead
+        wants_none = rows["queue"] == "fair" or rows["failure"] == "invalid body"
+        return None if wants_none and not has_tasks and not is_set_later else self.dead
 
     @property
     def is_task(self) -> bool:

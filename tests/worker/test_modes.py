@@ -7,6 +7,7 @@ import pytest
 
 from raftq.client.client import AsyncClient
 from raftq.worker.calls import hanging_jobs
+from raftq.worker.failures import unfit_jobs
 from raftq.worker.processes import child_process
 from tests.support.waiting import until
 from tests.worker.conftest import Program
@@ -39,6 +40,20 @@ async def test_each_outcome_of_a_job_settles_its_message(program: Program, clien
     assert await program.counts("acked", "nacked", "expired") == [5, 4, 0]
     assert (await client.job(QUEUE, first)).result == "RETURNS"
     assert (os.getpid() in program.pids("began")) == (mode != "process")
+
+
+async def test_without_a_limit_of_failures_an_invalid_body_waits_before_it_is_a_dead_letter(
+    program: Program, client: AsyncClient, mode: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name, value in {"WAIT_SECONDS": 0, "RELEASES_MIN": 2, "DELAY_SECONDS_MIN": 0}.items():
+        monkeypatch.setattr(unfit_jobs, name, value)
+    worker = program.worker(mode, {"dead_letter_queue": None})
+    await program.enqueue(7, "rejects")
+    await worker.run(signals=False, until_empty=True)
+
+    letters = (await client.peek(f"{QUEUE}.dead")).messages
+    assert {each.body: each.dead_letter.deliveries for each in letters if each.dead_letter} == {7: 3, "rejects": 1}
+    assert await program.counts("nacked") == [0]
 
 
 async def test_neither_a_returned_retry_nor_a_dropped_result_passes_for_a_result(

@@ -47,6 +47,8 @@ class Job:
     batch_results: list[Any] | None = None
     deliveries: int = 0
     failures: int = 0
+    #: How many deliveries in a row have left the job to another release.
+    unfit_releases: int = 0
     nack_reason: str | None = None
     progress: Any = None
     dead_letter: DeadLetter | None = None

@@ -33,14 +33,14 @@ from raftq.testing import simulated_checkpoints
 from raftq.testing.recorded_message import RecordedLease, RecordedMessage
 from raftq.testing.simulated_cluster import Job, SimulatedCluster
 from raftq.testing.simulated_namespaces import Key
-from raftq.worker.arguments.kind_routing import HandlerList, select_handler
+from raftq.worker.arguments.kind_routing import HandlerList, UnknownKind, select_handler
 from raftq.worker.bulk.call import await_entries
 from raftq.worker.bulk.handler import BulkHandler, call_context, record_outcomes
 from raftq.worker.bulk.splitting import OUTAGE_RELEASE_SECONDS, RetrySize, Splitter, is_last_attempt
 from raftq.worker.bulk.unfinished import PauseHistory
 from raftq.worker.calls import unawaited_coroutines
 from raftq.worker.delivery import CompletedAwaitable, HandlerDelivery, Rejected
-from raftq.worker.failures import queue_setup
+from raftq.worker.failures import queue_setup, unfit_jobs
 from raftq.worker.failures.circuit_breaker import CircuitBreaker, CircuitBreakers
 from raftq.worker.failures.decision import Decision, Retries, Unfinished, decide
 from raftq.worker.job_state import job_of
@@ -457,6 +457,11 @@ class SimulatedWorker:
                 except Rejected as error:
                     failure = error
             decision = decide(failure, delivery, handler.retries, self._settings(job), is_outage=is_outage)
+            if self._waits_for_release(job, handler, failure):
+                decision = Decision("release", unfit_jobs.delay_seconds_after(job.unfit_releases))
+                job.unfit_releases += 1
+            else:
+                job.unfit_releases = 0
             if isinstance(failure, Unfinished):
                 decision = Decision("release")
             elif failure is not None and not decision.pause_seconds:
@@ -484,6 +489,14 @@ class SimulatedWorker:
             raise failures[0]
         for _, caused in self._jobs.topics.with_copies(self._messages, recorded_before):
             self._depths[caused.id] = deepest + 1
+
+    def _waits_for_release(self, job: Job, handler: Handler, failure: BaseException | None) -> bool:
+        """Return whether a real worker would leave the message to another release of the program."""
+        if failure is None or not self._follow_failures or job.unfit_releases >= unfit_jobs.RELEASES_MIN:
+            return False
+        if isinstance(failure, UnknownKind):
+            return True
+        return unfit_jobs.is_invalid_message(failure) and unfit_jobs.is_patient(handler, self._settings(job))
 
     def _breaker(self, queue: str, handler: Handler) -> CircuitBreaker | None:
         seconds = handler.retries.circuit_breaker_seconds

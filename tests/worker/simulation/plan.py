@@ -62,7 +62,7 @@ QUEUE_SETTINGS = {
 SHAPES = {
     "tasks": "the handlers that take single jobs are tasks",
     "untyped": "with `tasks`, each call has a decimal whose type only its message names",
-    "deploys": "with `tasks`, releases are deployed and rolled back, and some jobs fit only one of them",
+    "deploys": "with `tasks` or `unlimited`, releases are deployed and rolled back, and some jobs fit only one of them",
     "retry-later": "flaky jobs raise RetryLater",
     "returns-retry": "jobs return their RetryLater, Rejected or PauseQueue instead of raising it",
     "flask": "the workers run in an application context of Flask, and have a middleware",
@@ -102,6 +102,7 @@ SHAPES = {
     "periodic": "with `gaps` and `slow-rate`, the waves have the period of the rate limit",
     "implicit-dead": "unless tasks or `no-retries` need it, nobody sets a `dead_letter_queue`",
     "no-retries": "the handlers have no `retries`, so the queue's `max_failures` applies",
+    "unlimited": "with `no-retries` and `implicit-dead`, nothing limits the failures, so an invalid body waits",
 }
 #: The kinds of message besides "good".
 KINDS = {
@@ -157,7 +158,7 @@ def features_of(seed):
     }
     shares |= dict.fromkeys(("slow-start", "recycle", "child-dies", "failed-start", "cleanup"), 0.5)  # for `processes`
     shares |= dict.fromkeys(("threads", "swallows", "erratic", "deploys"), 0.5)
-    costly = "quick-first", "slow-rate", "group-rate", "no-retries", "gaps", "periodic"
+    costly = "quick-first", "slow-rate", "group-rate", "no-retries", "gaps", "periodic", "unlimited"
     shares |= dict.fromkeys(costly, 0.0)
     if Random(f"{seed}/shared slots").random() < 0.2:
         share = 0.02  # most other features excuse releases, or change the order
@@ -229,7 +230,9 @@ class Plan:
         #: All messages, by number.
         self.messages = []
         self.total_concurrency = Random(seed).randint(1, 4) if "total" in features else None
-        self.has_implicit_dead_letters = "implicit-dead" in features and not features & {"tasks", "no-retries"}
+        self.is_unlimited = {"unlimited", "no-retries", "implicit-dead"} <= features and "tasks" not in features
+        needs_dead_letter_queue = features & {"tasks", "no-retries"} and not self.is_unlimited
+        self.has_implicit_dead_letters = "implicit-dead" in features and not needs_dead_letter_queue
         self.queues = [self._queue(name) for name in "ab"[: 1 + bool(features & {"two-queues", "two-clusters"})]]
         self.deploys = any(message.release for message in self.messages)
 
@@ -258,7 +261,7 @@ class Plan:
             message.has_follow_up = "chain" in features and index % 3 == 0
             message.batch = None if message.has_follow_up else batch
             message.may_be_removed = message.kind == "expires"
-        if queue.is_task and "deploys" in features and not features & OUTLASTS_DEPLOYMENTS:
+        if (queue.is_task or self.is_unlimited) and "deploys" in features and not features & OUTLASTS_DEPLOYMENTS:
             releases = Random(f"{self._seed}/{name}/releases")
             for message in queue.messages:
                 message.release = releases.choice([None, None, None, *RELEASES])

@@ -6,7 +6,7 @@ import math
 from contextlib import AsyncExitStack, suppress
 from decimal import Decimal
 from functools import partial
-from typing import Any
+from typing import Any, Literal
 
 import numpy as np
 
@@ -119,6 +119,7 @@ async def work(process):
                 processes=world.plan.queues[0].processes or None,
                 max_jobs_per_process=7 if "recycle" in world.features else None,
                 total_concurrency=world.plan.total_concurrency,
+                app_version=process.release if world.plan.is_unlimited else None,  # its releases share their functions
                 grace_seconds=plan.GRACE_SECONDS,
                 cleanup_seconds=plan.CLEANUP_SECONDS if "cleanup" in world.features else 0,
                 dead_letter_queue="dead" if names_dead_letter_queue else None,
@@ -175,6 +176,10 @@ class Handler:
             return result
 
         queue, worker = self._queue, self._process.worker
+        if self._world.plan.is_unlimited:  # a body has the key of its release, which the other release does not know
+            body_type = dict[Literal["number", "intact", self._process.release], Any]
+            one.__annotations__["body"] = body_type
+            many.__annotations__["bodies"] = list[body_type]
         decorator, function = (worker.bulk_handler, many) if queue.size else (worker.handler, one)
         if queue.is_task:
             decorator, function = partial(worker.task, name="job", dead_letter_queue="dead"), task

@@ -38,6 +38,9 @@ pytestmark = pytest.mark.slow
         "0 4 --features bulk,implicit-dead,bad,nacks,flaky",
         "0 6 --features tasks,deploys,two-workers,flaky,checkpoints",
         "0 4 --features tasks,deploys,untyped,ordered,kill,lossy",
+        "0 4 --features unlimited,no-retries,implicit-dead,deploys,two-workers,flaky,ordered",
+        "0 2 --features unlimited,no-retries,implicit-dead,deploys,bulk",
+        "0 2 --features unlimited,no-retries,implicit-dead,deploys,processes,kill",
         "0 10 --features lossy,stop,outage,max-leased",
         "0 15 --features bursts,two-workers,prefetch,lossy",
         "0 5 --features threads,swallows,hangs,stop-twice",
@@ -88,6 +91,11 @@ PLANTED_BUGS = {
         "held-up",
         "0 6 --features tasks,deploys,two-workers",
         "queues.views.unfit_offers.UnfitReads.may_have_unfit_jobs = lambda *_: False",
+    ),
+    "the body of another release is rejected at once": (
+        "blamed-without-failure",
+        "0 1 --features unlimited,no-retries,implicit-dead,deploys",
+        "worker.failures.unfit_jobs.is_patient = lambda *_: False",
     ),
     "a release gets the jobs that it has refused": (
         "released-again-and-again",

@@ -26,6 +26,13 @@ class UnknownKind(Rejected):
     """
 
 
+class InvalidMessage(Rejected):
+    """No handler accepts the message's body or kind, and nothing shows whether a release of the program has built it.
+
+    Unlike the program's own `Rejected`, this may be the error of a worker that is older than the producer.
+    """
+
+
 class KindHandler(Protocol):
     #: True for a task. A queue has either tasks or other handlers.
     is_task: bool
@@ -109,7 +116,7 @@ def class_names(body: Any) -> frozenset[str]:
 def select_handler[H: KindHandler](queue: str, handlers: HandlerList[H], delivery: Delivery) -> H:
     """Return the handler for a message.
 
-    Raises Rejected if no handler or several handlers match, or its subclass UnknownKind if a newer worker may have one.
+    Raises Rejected if no handler or several handlers match. Its subclasses say that a newer worker may have one.
     """
     kind = delivery.attributes.get(KIND)
     if handlers[0].is_task:
@@ -131,7 +138,7 @@ def select_handler[H: KindHandler](queue: str, handlers: HandlerList[H], deliver
     if len(found) == 1:
         return found[0]
     known = ", ".join(candidate.kind or "messages without a kind" for candidate in handlers)
-    raise (UnknownKind if is_marked else Rejected)(f"{queue} has handlers for {known}, and the message {why}")
+    raise (UnknownKind if is_marked else InvalidMessage)(f"{queue} has handlers for {known}, and the message {why}")
 
 
 def _select_task[H: KindHandler](queue: str, tasks: HandlerList[H], name: Attribute | None) -> H:

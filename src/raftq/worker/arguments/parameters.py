@@ -22,6 +22,7 @@ from raftq.client.sync import SyncDelivery
 from raftq.client.values.writing import encode_hook, to_plain
 from raftq.requests import INVALID_BODY
 from raftq.worker.arguments.annotations import resolve_annotation, return_type, signature_of
+from raftq.worker.arguments.kind_routing import InvalidMessage
 from raftq.worker.delivery import HandlerDelivery, Rejected
 from raftq.worker.threads.thread_pool import name_of
 
@@ -86,7 +87,7 @@ class Parameters:
     def arguments(self, delivery: HandlerDelivery) -> list[Any]:
         """Return the function's arguments for a delivery.
 
-        Raises Rejected if the body does not match the parameter's type.
+        Raises InvalidMessage if the body does not match the parameter's type.
         """
         return [getter(delivery) for getter in self._getters]
 
@@ -246,7 +247,7 @@ class BodyConverter:
         is_result = self.needs_result_mark and delivery.parts is not None and RESULT_MARK in delivery.attributes
         value, errors = self._convert(delivery.body, is_result=is_result)
         if errors:
-            raise Rejected(f"{INVALID_BODY}: {validation_text(errors[-1])}") from errors[-1]
+            raise InvalidMessage(f"{INVALID_BODY}: {validation_text(errors[-1])}") from errors[-1]
         return value
 
     def fits(self, body: Any) -> bool:

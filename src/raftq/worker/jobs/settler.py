@@ -142,6 +142,8 @@ class Settler:
             return "settled"
         if isinstance(error, UnknownKind):
             return await self._leave_to_another_release(delivery, error, context)
+        if unfit_jobs.is_invalid_message(error) and await self._release_invalid(delivery, error, context):
+            return "released"
         if isinstance(error, BatchCancelled) and delivery.batch is not None:
             with suppress(RaftqError):  # the cancellation may not have reached this part yet
                 if (await context.client.batch(delivery.batch).wait(0)).is_cancelled:
@@ -152,8 +154,7 @@ class Settler:
     async def _leave_to_another_release(
         self, delivery: Delivery, error: UnknownKind, context: HandlerContext
     ) -> DeliveryOutcome:
-        own_release = internals.headers_of(context.client).release_for(delivery.queue)
-        delay_seconds = await unfit_jobs.next_delay_seconds(delivery, own_release, str(error))
+        delay_seconds = await self._next_unfit_delay_seconds(delivery, str(error), context)
         if delay_seconds is None:
             retries, _ = await self._handler.options(delivery, context)
             # No handler has raised this error, so its rules for errors do not apply.
@@ -166,6 +167,30 @@ class Settler:
         self._unfit_log.warning(warning)
         await release(delivery, delay_seconds)
         return "released"
+
+    async def _release_invalid(self, delivery: Delivery, error: BaseException, context: HandlerContext) -> bool:
+        """Leave an invalid message to another release. Return False if it must become a dead letter instead."""
+        handler = self._handler
+        settings = await handler.settings.cached(context.client, delivery.queue)
+        if not unfit_jobs.is_patient(handler, settings):
+            return False
+
+        reason = failure_text(error)
+        delay_seconds = await self._next_unfit_delay_seconds(delivery, reason, context)
+        if delay_seconds is None:
+            return False
+
+        self._unfit_log.warning(
+            f"messages in {delivery.queue} do not fit this worker: they are left to newer workers, and become dead "
+            f"letters after an hour. To reject them at once, set `retries` for {handler.name}",
+            f". One is {delivery.id}: {reason}",  # the reason may quote a value, and so differ for each message
+        )
+        await release(delivery, delay_seconds)
+        return True
+
+    async def _next_unfit_delay_seconds(self, delivery: Delivery, reason: str, context: HandlerContext) -> float | None:
+        own_release = internals.headers_of(context.client).release_for(delivery.queue)
+        return await unfit_jobs.next_delay_seconds(delivery, own_release, reason, self._handler.name)
 
     async def fail_before_job(
         self, delivery: Delivery, error: BaseException, context: HandlerContext

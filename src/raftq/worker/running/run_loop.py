@@ -567,7 +567,7 @@ class WorkerRun:
             await on_work_done()
             return await handler.settler.fail_before_job(delivery, error, context)
         if delivery.deliveries > 1:
-            await unfit_jobs.end_wait(delivery)
+            await unfit_jobs.end_wait(delivery, internals.headers_of(context.client).release_for(binding.queue))
         if not delivery.failures:
             return await JobAttempt(handler, delivery, context, on_work_done).run()
         # An earlier failure may have been a crash of the worker. If so, the attempt runs without other jobs.
