@@ -1,7 +1,7 @@
 """In a transaction, the enqueue of any task or handler follows the transaction, or raises before anything is sent."""
 
 import asyncio
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import partial
 from itertools import count
 from types import SimpleNamespace
@@ -18,6 +18,7 @@ from hypothesis import strategies as st
 
 from raftq import AsyncClient, Worker, outbox
 from raftq.cli.main import run
+from raftq.django.commit_callbacks import after_commit
 from raftq.testing import Recorder
 from raftq.worker.enqueuing.worker_client import WorkerClient
 from tests.django.conftest import REVERSED
@@ -216,15 +217,43 @@ def test_with_the_app_a_block_that_a_callback_opens_in_another_database_refuses_
 
 
 @pytest.mark.usefixtures("no_outbox")
-def test_the_transaction_of_a_test_case_raises_nothing_but_a_block_within_it_does(app):
-    with in_a_test_case():
+@pytest.mark.parametrize("fixture", [nullcontext, transaction.atomic])
+def test_the_transaction_of_a_test_case_raises_nothing_but_a_block_within_it_does(app, fixture):
+    with fixture(), in_a_test_case():
         assert app.note.enqueue("sent").id
         with transaction.atomic(), pytest.raises(TransactionManagementError):
             app.note.enqueue("refused")
 
 
-def test_in_a_test_case_a_handler_sends_at_once_and_a_task_of_the_project_does_not(app):
-    with in_a_test_case():
+@pytest.mark.usefixtures("no_outbox")
+@hypothesis_settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=20)
+@given(blocks=st.lists(st.sampled_from([in_a_test_case, transaction.atomic]), min_size=1, max_size=4))
+def test_under_a_recorder_only_the_innermost_block_decides_whether_a_call_is_refused(app, blocks):
+    is_refused = blocks[-1] is transaction.atomic
+    with Recorder() as recorder, ExitStack() as stack:
+        for block in blocks:
+            stack.enter_context(block())
+        with pytest.raises(TransactionManagementError) if is_refused else nullcontext():
+            app.note.enqueue("at once")
+        if not is_refused:
+            with TestCase.captureOnCommitCallbacks(execute=True), transaction.atomic():
+                transaction.on_commit(lambda: app.note.enqueue("after the commit"))
+    assert len(recorder.calls(app.note)) == (0 if is_refused else 2)
+
+
+@pytest.mark.parametrize("fixture", [nullcontext, transaction.atomic])
+def test_a_test_case_captures_only_the_callbacks_of_its_own_block(fixture):
+    called = []
+    with fixture(), in_a_test_case():
+        transaction.on_commit(lambda: called.append("earlier"))
+        with TestCase.captureOnCommitCallbacks(execute=True):
+            after_commit(connection, lambda: called.append("captured"))
+    assert called == ["captured"]
+
+
+@pytest.mark.parametrize("fixture", [nullcontext, transaction.atomic])
+def test_in_a_test_case_a_handler_sends_at_once_and_a_task_of_the_project_does_not(app, fixture):
+    with fixture(), in_a_test_case():
         assert app.book.enqueue("sent").id
         app.note.enqueue("rolled back")
     assert app.run() == ["sent"]

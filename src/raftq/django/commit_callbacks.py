@@ -31,8 +31,8 @@ def after_commit(connection: Any, function: Callable[[], None]) -> None:
         connection.commit = _CheckedCommit(connection, connection.commit)
     callbacks = connection.run_on_commit  # (savepoint ids, function, whether it is robust)
     savepoints = _EarlierSavepoints(connection)
-    # A `TestCase` never commits, and captures callbacks by their positions.
-    if not getattr(connection.atomic_blocks[0], "_from_testcase", False):
+    # A `TestCase` never commits, and captures callbacks by their positions. A fixture's block may surround it.
+    if not any(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks):
         position = bisect_left(callbacks, True, key=_runs_in_turn)
         callbacks.insert(position, (savepoints, _Callback(function, is_first=True), False))
     callbacks.append((savepoints, _Callback(function, is_first=False), False))

@@ -147,9 +147,9 @@ def _has_transaction(connection: Any) -> bool:
 
 
 def is_of_test_case(connection: Any) -> bool:
-    """Return whether only a `TestCase` has opened the transaction."""
-    blocks = tuple(connection.atomic_blocks)
-    return bool(blocks) and all(block._from_testcase for block in blocks)
+    """Return whether a `TestCase` has opened the innermost block. Any block around that one belongs to a fixture."""
+    innermost = connection.atomic_blocks[-1:]  # a slice, since another thread may close the block meanwhile
+    return any(block._from_testcase for block in innermost)
 
 
 def committed_connections() -> list[Any]:
