@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from asgiref.sync import async_to_sync
 from django.conf import settings
-from django.db import connection, transaction
+from django.db import IntegrityError, connection, transaction
 from django.db.transaction import TransactionManagementError
 from django.test import TestCase, override_settings
 from hypothesis import HealthCheck, given
@@ -257,6 +257,26 @@ def test_in_a_test_case_a_handler_sends_at_once_and_a_task_of_the_project_does_n
         assert app.book.enqueue("sent").id
         app.note.enqueue("rolled back")
     assert app.run() == ["sent"]
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_read_only_transaction_refuses_each_call_and_logs_that(app, client, caplog, way):
+    with transaction.atomic(), connection.cursor() as cursor:
+        cursor.execute("PRAGMA query_only = ON")
+        try:
+            with pytest.raises(TransactionManagementError, match=r"is read-only.*on_commit"):
+                WAYS[way](app, "refused")
+        finally:
+            cursor.execute("PRAGMA query_only = OFF")
+    assert "nothing was sent" in caplog.text
+    assert client.queues() == []
+
+
+def test_another_error_of_the_database_is_no_refusal(app):
+    with rolled_back(), connection.cursor() as cursor:
+        cursor.execute("CREATE TRIGGER t BEFORE INSERT ON raftq_outbox_messages BEGIN SELECT RAISE(ABORT, 'full'); END")
+        with pytest.raises(IntegrityError, match="full"):
+            app.note.enqueue("fails")
 
 
 def test_a_script_without_autocommit_loses_no_message_after_its_last_commit(app, caplog):

@@ -8,7 +8,7 @@ import os
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, nullcontext, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from unittest.mock import patch
 
 import django
@@ -17,7 +17,7 @@ from django.conf import settings
 from django.core.management import call_command
 from django.db import OperationalError, connection, connections, transaction
 
-from raftq import Client
+from raftq import Client, Worker
 from raftq.client.connection import development
 from raftq.outbox import deployment, table_discovery, watchdog
 from raftq.outbox.interfaces import Outcome
@@ -32,6 +32,17 @@ class Router:
 
 
 def note(): ...
+
+
+worker = Worker(task_queue="reports")
+
+
+@worker.task
+def report(): ...
+
+
+@worker.handler("exports")
+def export(): ...
 
 
 def store(using="default"):
@@ -211,6 +222,37 @@ def probes(client):
         before = [function and function() for function in functions]
         store()
         return [before, [function and function() for function in functions]]
+
+
+def read_only(client):
+    """Return the error of each kind of call in a read-only transaction, after its callback of `on_commit` has sent."""
+    from django.tasks import task
+
+    calls = {
+        "task": report.enqueue,
+        "many tasks": lambda: report.enqueue_many([report.message()] * 2),
+        "handler": export.enqueue,
+        "Django task": task(note).enqueue,
+    }
+    errors = {}
+    for name, call in calls.items():
+        with read_only_transaction():
+            transaction.on_commit(call)
+        try:
+            with read_only_transaction():
+                call()
+        except transaction.TransactionManagementError as error:
+            errors[name] = str(error)
+    return {"errors": errors, "sent": [client.purge_queue(queue) for queue in ("reports", "exports", "default")]}
+
+
+@contextmanager
+def read_only_transaction():
+    statement = "PRAGMA query_only = ON" if connection.vendor == "sqlite" else "SET TRANSACTION READ ONLY"
+    with transaction.atomic():
+        with connection.cursor() as cursor:
+            cursor.execute(statement)
+        yield
 
 
 def main(function, given):

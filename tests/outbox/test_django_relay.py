@@ -49,6 +49,26 @@ def test_an_idle_poll_is_one_request_and_a_claim_does_not_read_the_backlog(datab
     assert all(10 <= rows < 300 for rows in found["rows_read"]), found
 
 
+def assert_refusals_when_read_only(default, server):
+    server.clear()
+    found = run("read_only", DATABASES={"default": default}, RAFTQ_WORKER="__main__.worker")
+    assert found["sent"] == [3, 1, 1]
+    assert list(found["errors"]) == ["task", "many tasks", "handler", "Django task"]
+    for name, text in found["errors"].items():
+        lacks_outbox = "mysql" in default["ENGINE"] and name != "Django task"
+        assert ("needs PostgreSQL or SQLite" if lacks_outbox else "is read-only") in text
+        assert "transaction.on_commit(" in text
+
+
+def test_a_call_in_a_read_only_transaction_is_refused_with_advice_that_works(database, raftq_server):
+    assert_refusals_when_read_only(database.direct, raftq_server)
+
+
+def test_a_call_in_a_read_only_connection_of_sqlite_is_refused_too(tmp_path, raftq_server):
+    default = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "main.db")}
+    assert_refusals_when_read_only(default, raftq_server)
+
+
 def test_only_postgresql_is_probed_for_tasks(database):
     found = run("probes", DATABASES={"default": database.direct}, OUTBOX_URL=database.url)
     assert found == ([[True, True], [False, False]] if database.url else [[None], [None]])

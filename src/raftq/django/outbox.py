@@ -22,7 +22,7 @@ from raftq.client.values.writing import encode_hook
 from raftq.django.commit_callbacks import after_commit
 from raftq.django.jobs import Job, new_result
 from raftq.django.models import OutboxTask
-from raftq.django.transactions import warn_if_row_begins_transaction
+from raftq.django.transactions import is_read_only_error, warn_if_row_begins_transaction
 from raftq.outbox import task_rows
 from raftq.outbox.schema import DJANGO_TABLE_ADVICE, is_table_missing
 
@@ -32,7 +32,8 @@ def put(backend: str, instructions: task_rows.RelayInstructions, queue: str, job
     caller can then send the task directly.
 
     The row is part of the transaction in the outbox's database. If other databases have open transactions, the task is
-    not sent until they have committed too. Raises TransactionManagementError if their commit cannot be observed.
+    not sent until they have committed too. Raises TransactionManagementError if their commit cannot be observed,
+    or if the row cannot be written because the database is read-only.
     """
     own = connections[router.db_for_write(OutboxTask)]
     others = [each for each in connections.all(initialized_only=True) if each is not own and _has_transaction(each)]
@@ -56,6 +57,11 @@ def put(backend: str, instructions: task_rows.RelayInstructions, queue: str, job
     try:
         row.save(using=own.alias)
     except DatabaseError as error:
+        if is_read_only_error(own, error):
+            raise transaction.TransactionManagementError(
+                f"the task cannot wait for the commit: the outbox is in the database {own.alias!r}, which is read-only "
+                "here. Enqueue it in transaction.on_commit(), or outside the transaction"
+            ) from error
         if is_table_missing(error, task_rows.TASK_TABLE):
             error.add_note(DJANGO_TABLE_ADVICE)
         raise

@@ -8,6 +8,10 @@ from django.db import connections
 from raftq.client.log import Log
 from raftq.worker.threads.django_connections import has_begun_transaction
 
+#: The numbers of MySQL's errors for a read-only server (1290, 1836) and a read-only transaction.
+_MYSQL_READ_ONLY = (1290, 1836, 1792)
+_POSTGRESQL_READ_ONLY = "25006"
+
 _log = Log("raftq.worker")
 #: While callbacks of `on_commit` run: each connection of their thread -> the blocks that it had open before them.
 _outer_depths: dict[Any, int] = {}
@@ -43,6 +47,16 @@ def watch_callbacks(connection: Any, **_: Any) -> None:
 def surrounds_callback(connection: Any) -> bool:
     """Return whether another database has committed and runs its callbacks, and these have opened no block here."""
     return _outer_depths.get(connection) == len(connection.atomic_blocks)
+
+
+def is_read_only_error(connection: Any, error: BaseException) -> bool:
+    """Return whether Django's error says that the transaction, the connection or the database allows no writes."""
+    cause = error.__cause__  # the driver's own error
+    if connection.vendor == "mysql":
+        return bool(error.args) and error.args[0] in _MYSQL_READ_ONLY
+    if connection.vendor == "sqlite":
+        return str(getattr(cause, "sqlite_errorname", "")).startswith("SQLITE_READONLY")
+    return _POSTGRESQL_READ_ONLY in (getattr(cause, "sqlstate", None), getattr(cause, "pgcode", None))
 
 
 def warn_if_row_begins_transaction(connection: Any) -> None:
