@@ -1,6 +1,7 @@
 """Many bindings, temporary queues and priorities."""
 
 import ssl
+from unittest import mock
 
 import aiohttp
 import pytest
@@ -13,7 +14,7 @@ from raftq.celery.settings import read_settings
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Unavailable
 from raftq.node.local.polling import wait_until
-from tests.celery.helpers import SHOP, receive
+from tests.celery.helpers import SHOP, finish_settlements, receive
 
 pytestmark = pytest.mark.sweep
 
@@ -217,6 +218,95 @@ def test_a_sweep_removes_an_exclusive_queue_whose_owner_died_before_it_consumed(
         run(connection, temporary_queues.sweep)
         assert run(connection, routing.route, "shop", "order.new") == ["alive"]
     assert names(site) == []
+
+
+def reject_one(connection, queue=None):
+    """Let a listener reject a message, and stop."""
+    with connection.Consumer([queue or temporary()], on_message=(messages := []).append):
+        connection.Producer().publish("unwanted", "order.new", exchange="shop")
+        while not messages:
+            connection.drain_events(timeout=120)
+        messages[0].reject()
+        finish_settlements(messages[0])
+
+
+@pytest.mark.parametrize("name", ["listener", "l" * 128])
+def test_the_dead_letters_of_a_temporary_queue_go_with_it(site, name):
+    with site.app().connection() as connection:
+        reject_one(connection, temporary(name))
+    assert names(site) == []
+
+
+@pytest.mark.parametrize("tasks", [["job"], [None, "job"], ["job", None]])
+def test_a_rejected_task_keeps_the_dead_letters_of_a_temporary_queue(site, tasks):
+    messages = []
+    with site.app().connection() as connection, connection.Consumer([temporary()], on_message=messages.append):
+        for task in tasks:
+            connection.Producer().publish("", "order.new", exchange="shop", headers={"task": task} if task else {})
+        while len(messages) < len(tasks):
+            connection.drain_events(timeout=120)
+        for message in messages:
+            message.reject()
+            finish_settlements(message)
+    assert (names(site), site.tasks("listener.dead")) == (["listener.dead"], tasks)
+
+
+@pytest.mark.parametrize("reason", ["is empty", "has another message", "has a consumer", "is named by a setting"])
+def test_a_queue_of_the_program_that_is_named_like_the_dead_letters_stays_if_it(site, reason):
+    own = site.client.queue("listener.dead")
+    own.define()
+    if reason in ("has another message", "has a consumer"):
+        own.enqueue("of the program")
+    if reason == "has a consumer":
+        site.client.ack("listener.dead", [site.client.lease("listener.dead")[0].receipt])
+
+    with site.app().connection() as connection:
+        temporary()(connection).declare()
+        if reason == "is named by a setting":
+            site.client.change_queue("listener", {"dead_letter_queue": "listener.dead"})
+        if reason == "is empty":
+            connection.Consumer([temporary()], callbacks=[print]).consume()
+        else:
+            reject_one(connection)
+    assert names(site) == ["listener.dead"]
+
+
+def test_the_dead_letters_stay_for_a_listener_that_creates_the_queue_again_during_its_removal(site, monkeypatch):
+    async def delete_and_create(client, queue, real=routing.delete_queue):
+        await real(client, queue)
+        await client.define_queue(queue)
+
+    monkeypatch.setattr(routing, "delete_queue", delete_and_create)
+    with site.app().connection() as connection:
+        reject_one(connection)
+    assert site.tasks("listener.dead") == [None]
+
+
+@pytest.mark.parametrize("failing", ["listener", "listener.dead", "kombu-consumers.listener"])
+def test_a_sweep_completes_a_removal_that_was_interrupted_at_any_deletion(site, failing):
+    async def delete(client, queue, real=AsyncClient.delete_queue):
+        if queue == failing:
+            raise Unavailable("no node responded")
+        await real(client, queue)
+
+    register = temporary_queues.register_of("listener")
+    site.client.queue(register).enqueue({"queue": "listener", "exchanges": []})
+    site.client.queue("listener").enqueue("unwanted")
+    site.client.reject("listener", [site.client.lease("listener")[0].receipt])
+    site.client.nack(register, [site.client.lease(register)[0].receipt], delay_seconds=0)  # as after a crash
+    with site.app().connection() as connection:
+        with mock.patch.object(AsyncClient, "delete_queue", delete), pytest.raises(Unavailable):
+            run(connection, temporary_queues.sweep)
+        run(connection, temporary_queues.sweep)
+    assert names(site) == []
+
+
+@pytest.mark.parametrize(("grants", "left"), [([], True), (["read"], True), (["admin", "consume"], False)])
+def test_a_token_without_grants_on_the_dead_letters_still_removes_the_rest(site, grants, left):
+    own = [f"{scope}:{name}" for scope in ("admin", "produce", "consume") for name in ("listener", "shop*", "kombu-*")]
+    with site.app(*own, *(f"{scope}:listener.dead" for scope in grants)).connection() as connection:
+        reject_one(connection)
+    assert names(site) == ["listener.dead"] * left
 
 
 def test_code_for_redis_can_read_the_length_of_a_queue(site):

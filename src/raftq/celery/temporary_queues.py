@@ -6,6 +6,9 @@ an earlier version or of Celery's tasks, is never removed.
 
 A consumer that stops acks its token, and removes the queue if no other token is leased. The token of a killed consumer
 expires, and then another listener's sweep removes the queue. Leases stand still while the cluster is down.
+
+The queue's `QUEUE.dead` goes with it, since nobody could redrive those messages. The register goes last, so that a
+sweep can repeat a removal that was interrupted.
 """
 
 import asyncio
@@ -19,9 +22,10 @@ from kombu.exceptions import OperationalError
 
 from raftq.celery import routing
 from raftq.client.client import AsyncClient
-from raftq.client.errors import NotFound, RaftqError
+from raftq.client.errors import Forbidden, NotFound, RaftqError
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.models import NewMessage
+from raftq.common.queue_names import implicit_dead_letter_queue
 
 REGISTER_PREFIX: Final = "kombu-consumers."
 #: A consumer that has not reached a working cluster for this long counts as gone.
@@ -181,8 +185,11 @@ async def _remove_if_unused(client: AsyncClient, token: Token) -> None:
     # Nodes have no conditional delete. So stop the inflow first, and then check again.
     removed = [each for exchange in token.exchanges for each in await routing.unbind(client, exchange, token.queue)]
     max_bytes = None
+    names_dead_letter_queue = False
     with suppress(NotFound):  # tasks are also sent by the queue's name, without a binding
-        max_bytes = (await client.queue_settings(token.queue))["max_bytes"]
+        settings = await client.queue_settings(token.queue)
+        max_bytes = settings["max_bytes"]
+        names_dead_letter_queue = settings["dead_letter_queue"] is not None
         await client.change_queue(token.queue, {"max_bytes": _CLOSED})
     if await is_used():
         with suppress(NotFound):
@@ -193,8 +200,37 @@ async def _remove_if_unused(client: AsyncClient, token: Token) -> None:
         return
     with suppress(NotFound):
         await routing.delete_queue(client, token.queue)
+    if not names_dead_letter_queue:
+        with suppress(NotFound, Forbidden):  # a token needs no grant on `QUEUE.dead` to reject a message
+            await _remove_dead_letters(client, token.queue)
     await routing.delete_own_topics(client, token.queue, token.exchanges)
     await client.delete_queue(register)
+
+
+async def _remove_dead_letters(client: AsyncClient, queue: str) -> None:
+    """Delete the `QUEUE.dead` of a deleted queue, unless it contains a task, or a program uses it."""
+    dead = implicit_dead_letter_queue(queue)
+    if not await _has_only_unread_dead_letters(client, dead, queue):
+        return
+
+    # Nodes have no conditional delete, and `max_bytes` stops no dead letter. But none arrives while `queue` is missing.
+    with suppress(NotFound):
+        await client.queue_settings(queue)
+        return  # the next listener has created the queue again, and will remove both
+    if not await _holds_tasks(client, dead):
+        await client.delete_queue(dead)
+
+
+async def _has_only_unread_dead_letters(client: AsyncClient, dead: str, source: str) -> bool:
+    """Nodes do not say who has created a queue, and a program may have one of its own with this name."""
+    stats = await client.stats(dead)
+    if stats["totals"]["delivered"] or not stats["ready"]:
+        return False
+
+    async for message in client.find(dead):
+        if message.dead_letter is None or message.dead_letter.queue != source:
+            return False
+    return True
 
 
 async def _holds_tasks(client: AsyncClient, queue: str) -> bool:
