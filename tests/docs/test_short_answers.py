@@ -6,7 +6,7 @@ import subprocess
 import sys
 import threading
 from collections import Counter
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import UTC, date, datetime, timedelta
 from http.client import IncompleteRead
 from types import SimpleNamespace
@@ -252,18 +252,64 @@ def test_the_final_step_runs_once_after_both_branches_despite_repetitions(client
     assert printed == [("publishing video", 7)]
 
 
-@pytest.mark.extended
-@pytest.mark.usefixtures("client")
-def test_the_next_job_does_not_commit_the_rows_of_a_failed_one(tmp_path, monkeypatch):
+BOOKINGS = """
+def insert(name):
+    Session.execute(text("INSERT INTO bookings VALUES (:name)"), {"name": name})
+
+@worker.task
+def undecorated():
+    Session.execute(text("SELECT 1"))
+
+@worker.task(name="old.name")
+@own_session()
+def count(fails: bool = False):
+    Session.execute(text("SELECT count(*) FROM bookings"))
+    assert not fails
+
+@worker.task(name="other.name")
+@own_session()
+def book_and_count(name: str):
+    insert(name)
+    count()
+    with suppress(AssertionError):
+        count(fails=True)
+    assert name != "failed"
+    Session.commit()
+"""
+
+
+@pytest.fixture
+def bookings(client, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     [source] = blocks("middleware.md", "Clean up in the job's thread")
-    source = source.replace("Worker()", "Worker(concurrency=1, retries=0)")
-    bookings = load(source.replace("    Session.commit()", "    assert name != 'failed'\n    Session.commit()"))
-
+    program = load(source.replace("Worker()", "Worker(concurrency=1, retries=0)") + BOOKINGS, suppress=suppress)
     with closing(sqlite3.connect("bookings.db")) as database:
         database.execute("CREATE TABLE bookings (name)")
-        bookings.book.enqueue("failed")
-        bookings.book.enqueue("good")
-        work(bookings.worker)
-        bookings.Session.get_bind().dispose()
-        assert database.execute("SELECT name FROM bookings").fetchall() == [("good",)]
+        program.stored = lambda: [name for (name,) in database.execute("SELECT name FROM bookings")]
+        yield program
+    program.Session.remove()
+    program.Session.bind.dispose()
+
+
+@pytest.mark.extended
+def test_the_next_job_does_not_commit_the_rows_of_a_failed_one(bookings):
+    bookings.undecorated.enqueue()
+    bookings.book_and_count.enqueue("failed")
+    bookings.book.enqueue("good")
+    work(bookings.worker)
+    assert bookings.stored() == ["good"]
+
+
+@pytest.mark.extended
+def test_a_task_that_a_job_calls_directly_leaves_the_jobs_session_alone(bookings):
+    bookings.book_and_count.enqueue("ada")
+    work(bookings.worker)
+    assert bookings.stored() == ["ada"]
+
+
+@pytest.mark.extended
+def test_a_task_that_a_view_calls_directly_leaves_the_views_session_alone(bookings):
+    bookings.insert("ada")
+    bookings.count()
+    bookings.Session.commit()
+    assert bookings.stored() == ["ada"]
