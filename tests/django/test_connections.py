@@ -220,3 +220,20 @@ def test_a_transaction_that_a_job_leaves_open_ends_with_it(shop, leak, is_async)
     shop.worker.concurrency = 1
     task.enqueue_many([task.message(True), task.message(False)])
     assert shop.run() == ["kept"]
+
+
+@pytest.mark.parametrize("leak", LEAKS.values(), ids=LEAKS)
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_transaction_that_a_bulk_call_leaves_open_ends_with_it(shop, leak, is_async):
+    def work(leaks: list[bool]) -> None:
+        if leaks[0]:
+            leak()
+        else:
+            shop.seen.append("kept" if query().get_autocommit() else "in the open transaction")
+
+    async def async_work(leaks: list[bool]) -> None:
+        await sync_to_async(work)(leaks)
+
+    handler = shop.worker.bulk_handler("imports", size=1, concurrency=1, retries=0)(async_work if is_async else work)
+    handler.enqueue_many([True, False])
+    assert shop.run() == ["kept"]
