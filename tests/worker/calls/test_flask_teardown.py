@@ -236,3 +236,28 @@ async def test_a_teardown_that_hangs_times_out_and_its_late_error_is_logged(
             slow_teardown.may_end.set()
             await until(lambda: "OSError: no commit" in caplog.text)
     assert [name for _, name in worker.counts.ended] == ["rejected"]
+
+
+@pytest.mark.parametrize("form", ["single", "middleware", "bulk"])
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("forgets", [False, True])
+async def test_the_teardown_gets_the_error_of_a_missing_await(client, app, worker, form, is_async, forgets):
+    """Otherwise it would commit the work of a job that is then retried."""
+    errors = []
+    app.teardown_appcontext(errors.append)
+
+    def work(_numbers: list) -> None:
+        if forgets:
+            asyncio.sleep(0)
+
+    async def async_work(numbers: list) -> None:
+        work(numbers)
+
+    if form == "middleware":
+        worker.middleware(do_nothing)
+    declare = worker.bulk_handler(QUEUE, size=1) if form == "bulk" else worker.handler(QUEUE)
+    declare(async_work if is_async else work)
+
+    await enqueued(client, [1])
+    assert await drain(app, worker) == {"rejected" if forgets else "acked": 1}
+    assert ["never awaited" in str(error) for error in errors] == [forgets]

@@ -5,7 +5,8 @@ value to a variable. Flask and Sentry mutate the existing value instead, so jobs
 imports a library that the program does not use.
 """
 
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import Context, copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -40,6 +41,20 @@ def app_context() -> AbstractContextManager[Any]:
     if flask is None or not flask.has_app_context():
         return NO_CONTEXT
     return _LoggedTeardown(flask.current_app.app_context())
+
+
+def thread_app_context() -> AbstractContextManager[Any]:
+    """Like `app_context`, for a function's thread. A missing `await` fails the job before its teardown can commit."""
+    application = app_context()
+    return application if application is NO_CONTEXT else _with_await_check(application)
+
+
+@contextmanager
+def _with_await_check(application: AbstractContextManager[Any]) -> Iterator[None]:
+    from raftq.worker.calls.unawaited_coroutines import raise_if_unawaited  # only a running worker needs it
+
+    with application, raise_if_unawaited():
+        yield
 
 
 class _LoggedTeardown:

@@ -325,7 +325,7 @@ class Handler:
 
         If there are middlewares, the function shares their application context instead of getting a new one.
         """
-        with NO_CONTEXT if self.is_async or context.middlewares else per_job_context.app_context():
+        with NO_CONTEXT if self.is_async or context.middlewares else per_job_context.thread_app_context():
             result = self._run_tracked(call, delivery)
             raise_if_all_gave_up([delivery])
         if type(result) is CoroutineType and not self.is_interruptible:
