@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from raftq import Delivery, LeaseLost, Rejected, SyncDelivery, Worker, acheckpoint, current_delivery
+from raftq import Ack, Delivery, LeaseLost, Rejected, SyncDelivery, Worker, acheckpoint, current_delivery
 from raftq.worker.jobs import handler
 from tests.support.waiting import until
 from tests.worker.helpers import QUEUE, at_work, enqueued
@@ -254,3 +254,22 @@ async def test_the_block_of_a_job_acks_after_a_cancellation_that_was_not_the_wor
     await enqueued(client, 1)
     await drain(worker)
     assert await totals(client, "acked") == [1]
+
+
+@pytest.mark.parametrize("is_acked", [False, True])
+@with_memory_node
+async def test_a_refused_transaction_brings_a_message_into_another_call_only_if_it_is_unsettled(client, is_acked):
+    worker = Worker(client, dead_letter_queue="dead")
+    calls = []
+
+    @worker.bulk_handler(QUEUE, size=2)
+    async def store(numbers: list[int], deliveries: list[Delivery]) -> None:
+        calls.append(numbers)
+        if len(calls) == 1:
+            if is_acked:
+                await deliveries[0].ack()
+            await deliveries[0].transact([Ack(QUEUE, [deliveries[0].receipt])])
+
+    await enqueued(client, 1, 2)
+    await drain(worker)
+    assert sorted(calls[1:]) == ([[2]] if is_acked else [[1], [2]])

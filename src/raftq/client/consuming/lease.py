@@ -102,7 +102,7 @@ class Lease:
     #: True while the program has the message and has done nothing that might settle it. If the lease is garbage
     #: collected in this state, a warning is logged.
     _is_open = False
-    #: True from before the first `await` of a settlement. A refusal resets it.
+    #: True from before the first `await` of a settlement. A refusal resets it, unless the message is settled.
     is_settling = False
     #: True once a node has confirmed the settlement, and if that was an ack.
     _is_settled = False
@@ -287,8 +287,8 @@ class Lease:
             try:
                 if await interceptor(reason, traceback):
                     return
-            except Refused:  # the request was refused, so the message is still unsettled
-                self.is_settling = False
+            except Refused:
+                self._after_refusal()
                 raise
             except Unavailable, asyncio.CancelledError:
                 self._unanswered = self._unanswered or ("release", {})  # a nack would exceed the retries
@@ -335,14 +335,14 @@ class Lease:
         except OutcomeUnknown, asyncio.CancelledError:  # a release has no effect if the transaction was applied
             self._unanswered = "release", {}
             raise
-        except Exception as error:  # the transaction was not applied, so the message is still unsettled
-            self.is_settling = False
+        except Exception as error:  # the transaction was not applied
+            self._after_refusal()
             if _is_too_late(error) or isinstance(error, ClusterLeft):
                 raise self.too_late_error("ack") from error
             raise
 
         self.keeper.drop(self)
-        self._is_settled = True
+        self.is_settling = self._is_settled = True
         self.is_acked = True
         self.acked_without_result = result is None
         return response
@@ -364,8 +364,8 @@ class Lease:
                 _log.warning("%s gets its %s without its reason: %s", self.subject, verb, error)
                 options = {name: value for name, value in options.items() if name not in ("reason", "traceback")}
                 status = await self.keeper.settle(self, verb, options, linger_seconds)
-        except Refused:  # the request was refused, so the message is still unsettled
-            self.is_settling = False
+        except Refused:
+            self._after_refusal()
             raise
         except Unavailable, OutcomeUnknown, asyncio.CancelledError:
             self._unanswered = verb, options
@@ -375,7 +375,11 @@ class Lease:
         self.keeper.drop(self)
         if status != "done":
             raise self.too_late_error(verb)
-        self._is_settled = True
+        self.is_settling = self._is_settled = True
+
+    def _after_refusal(self) -> None:
+        """A refused request leaves the message unsettled, unless another request has settled it."""
+        self.is_settling = self._is_settled
 
     def too_late_error(self, verb: str) -> LeaseLost:
         why = f"its lease had expired{self.keeper.cause()}"
