@@ -7,6 +7,7 @@ import pytest
 
 from raftq import Delivery, Rejected, Worker
 from raftq.client.consuming.delivery import lease_of
+from raftq.worker.delivery import HandlerDelivery
 from tests.worker.helpers import QUEUE, at_work, enqueued
 from tests.worker.memory_worker import drain, with_memory_node
 from tests.worker.virtual_time import now, until
@@ -103,3 +104,17 @@ async def test_only_a_bulk_call_counts_as_running_apart_from_its_messages(client
     worker = await prepare(client, job, size)
     await drain(worker)
     assert counts == [0 if size is None else 1]
+
+
+@each_size
+@with_memory_node
+async def test_a_finished_call_lifts_the_timeout_of_its_leases_before_other_code_runs(client, size, monkeypatch):
+    """That code may block the event loop. The lease guard would then let the leases of finished work expire."""
+    events = []
+    monkeypatch.setattr(HandlerDelivery, "finish", lambda _: events.append("lifted"))
+
+    async def job(_delivery):
+        asyncio.get_running_loop().call_soon(events.append, "other code")
+
+    await drain(await prepare(client, job, size, timeout_seconds=60))
+    assert events == ["lifted"] * (size or 1) + ["other code"]
