@@ -9,7 +9,7 @@ import asyncio
 import math
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, closing, contextmanager
+from contextlib import closing, contextmanager
 from contextvars import copy_context
 from copy import deepcopy
 from functools import partial
@@ -20,7 +20,6 @@ import msgspec
 
 from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.consuming.lease import Lease
-from raftq.client.encoding import tracing
 from raftq.client.encoding.codec import PayloadCodec
 from raftq.client.errors import LeaseLost, Refused, failure_text
 from raftq.client.models import Transacted
@@ -35,10 +34,11 @@ from raftq.testing.simulated_cluster import Job, SimulatedCluster
 from raftq.testing.simulated_namespaces import Key
 from raftq.worker.arguments.kind_routing import HandlerList, UnknownKind, select_handler
 from raftq.worker.bulk.call import await_entries
-from raftq.worker.bulk.handler import BulkHandler, call_context, record_outcomes
+from raftq.worker.bulk.handler import BulkHandler, record_outcomes
 from raftq.worker.bulk.splitting import OUTAGE_RELEASE_SECONDS, RetrySize, Splitter, is_last_attempt
 from raftq.worker.bulk.unfinished import PauseHistory
 from raftq.worker.calls import unawaited_coroutines
+from raftq.worker.calls.call_scope import call_scope
 from raftq.worker.delivery import CompletedAwaitable, HandlerDelivery, Rejected
 from raftq.worker.failures import queue_setup, unfit_jobs
 from raftq.worker.failures.circuit_breaker import CircuitBreaker, CircuitBreakers
@@ -332,9 +332,8 @@ class SimulatedWorker:
             if (breaker := self._breaker(delivery.queue, handler)) is not None:
                 breaker.before_job(delivery)
             self._set_last_attempt(leased, handler.retries)
-            trace = tracing.consumer_span(delivery.queue, delivery.id, delivery.attributes)
             call = partial(simulated_checkpoints.call_as_job, handler.call, delivery)
-            outcome = yield from self._call(handler, call, trace, partial(handler.write_result, delivery))
+            outcome = yield from self._call(handler, call, delivery, partial(handler.write_result, delivery))
             if outcome.error is None and not handler.takes_lists:
                 outcome = _checked_return(handler, delivery, outcome)
         if lease_of(delivery).is_lost:  # interrupted or cancelled, which is neither a success nor a failure
@@ -403,7 +402,7 @@ class SimulatedWorker:
                 breaker.before_job(delivery)
             self._set_last_attempt(leased, handler.retries_in_call(len(call), delivery))
         with closing(handler.prepare_call(deliveries)) as bulk_call:
-            value, error = yield from self._call(handler, bulk_call.run, call_context(deliveries))
+            value, error = yield from self._call(handler, bulk_call.run, deliveries)
             if error is None and bulk_call.has_awaitables(value):
                 value, error = yield self._await_entries(value)
         if error is None:
@@ -506,21 +505,21 @@ class SimulatedWorker:
         self,
         handler: Handler,
         function: Callable[[], Any],
-        context: AbstractContextManager[None],
+        subject: Delivery | Sequence[Delivery],
         write: Callable[[Any], Any] = lambda value: value,
     ) -> Generator[Coroutine[Any, Any, Outcome], Outcome, Outcome]:
-        """Make the call `function` of a handler within `context`, with its own context variables.
+        """Make the call `function` of a handler in the scope of its `subject`, with its own context variables.
 
-        write: gets the returned value in that context, and returns the value of the outcome.
+        write: gets the returned value in that scope, and returns the value of the outcome.
         """
 
         def call() -> Any:
-            with _worker_context(context):
+            with _worker_context(subject):
                 return write(function())
 
         async def call_async() -> Any:
             async with self._worker._client.opened():
-                with _worker_context(context):
+                with _worker_context(subject):
                     return write(await await_and_end_forks(function()))
 
         async def in_a_task() -> Outcome:
@@ -610,8 +609,8 @@ class SimulatedWorker:
 
 
 @contextmanager
-def _worker_context(context: AbstractContextManager[None]) -> Iterator[None]:
-    with unawaited_coroutines.detection_enabled(), context, unawaited_coroutines.raise_if_unawaited():
+def _worker_context(subject: Delivery | Sequence[Delivery]) -> Iterator[None]:
+    with unawaited_coroutines.detection_enabled(), call_scope(subject, guards_database=False):
         yield
 
 

@@ -12,7 +12,6 @@ from contextlib import AbstractContextManager, closing
 from functools import partial
 from typing import Any, Literal
 
-from raftq.client.consuming.current_delivery import current_delivery
 from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.consuming.lease import WorkSpec
 from raftq.client.encoding import tracing
@@ -21,6 +20,7 @@ from raftq.client.log import Log
 from raftq.client.pauses import requested_pause_seconds
 from raftq.worker import failed_frames
 from raftq.worker.calls import per_job_context, unawaited_coroutines
+from raftq.worker.calls.call_scope import call_scope
 from raftq.worker.calls.hanging_jobs import HangWatch
 from raftq.worker.calls.per_job_context import NO_CONTEXT
 from raftq.worker.calls.shared_timer import LONG_WAIT_SECONDS, SHORT_WAIT_SECONDS
@@ -34,7 +34,7 @@ from raftq.worker.jobs.handler import Handler
 from raftq.worker.jobs.handler_context import HandlerContext, Middleware
 from raftq.worker.jobs.job_log import log_finished
 from raftq.worker.processes.messages import JobCrashed, JobNotStarted
-from raftq.worker.threads import django_connections, django_transactions
+from raftq.worker.threads import django_connections
 from raftq.worker.threads.held_thread import HeldThread
 from raftq.worker.threads.interrupted_calls import InterruptedCalls
 from raftq.worker.threads.thread_pool import (
@@ -312,11 +312,7 @@ class JobAttempt:
         """The body of the function's task: make the call, store its outcome, and end `short_wait`."""
         delivery = self._delivery
         self._lease.scope.work_in(asyncio.current_task(short_wait.get_loop()))
-        current_delivery.set(handler_delivery)
-        django_connections.begin_job()
-
         outcome = await self._capture_outcome(handler_delivery)
-        django_transactions.end_job()
 
         # A function that has swallowed its cancellation may have skipped work, so its return must not ack the message.
         was_cancelled = self._is_interrupted or self._lease.is_lost
@@ -332,16 +328,15 @@ class JobAttempt:
     async def _capture_outcome(self, delivery: HandlerDelivery) -> Outcome:
         """Call the function in the message's trace, and return its result or its exception."""
         context = self._context
-        trace = tracing.consumer_span(delivery.queue, delivery.id, delivery.attributes)
 
         try:
             starts_in_loop = self._handler.is_async or context.middlewares
             application = per_job_context.app_context() if starts_in_loop else NO_CONTEXT
             if application is not NO_CONTEXT and self._handler.runs_in_thread(context):
-                with trace:
+                with call_scope(delivery, checks_awaits=False):
                     return Outcome(await self._call_in_held_thread(delivery, application))
 
-            with trace, application, unawaited_coroutines.raise_if_unawaited():
+            with call_scope(delivery, application):
                 if context.middlewares:
                     return Outcome(await self._call_through_middlewares(delivery))
                 return Outcome(await self._handler.start_call(delivery, context, self._work))

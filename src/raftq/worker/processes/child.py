@@ -31,16 +31,16 @@ from typing import IO, Any, cast
 import msgspec
 
 from raftq.client.blocking.sync_base import LoopThread
-from raftq.client.consuming.current_delivery import bulk_call
 from raftq.client.consuming.lease import WorkSpec
 from raftq.client.encoding import tracing
 from raftq.client.encoding.codec import for_another_process
 from raftq.client.log import Log
 from raftq.client.sync import SyncDelivery
 from raftq.common.terminals import flush_each_line
-from raftq.worker import failed_frames, log_fields, os_signals
+from raftq.worker import failed_frames, os_signals
 from raftq.worker.arguments.kind_routing import HandlerList, select_handler
 from raftq.worker.calls import hanging_jobs, per_job_context, unawaited_coroutines
+from raftq.worker.calls.call_scope import call_scope
 from raftq.worker.delivery import CompletedAwaitable, HandlerDelivery
 from raftq.worker.job_state import attach_job, job_of
 from raftq.worker.logs import log_capture
@@ -60,7 +60,6 @@ from raftq.worker.processes.pipe import Pipe, encode
 from raftq.worker.processes.remote_errors import RemoteError
 from raftq.worker.processes.shared_state import SharedState
 from raftq.worker.processes.worker_import import ChildBulkHandler, ChildHandler, WorkerLocation
-from raftq.worker.threads import django_connections
 from raftq.worker.threads.thread_pool import check_result, has_type, name_of, outcome_of
 
 #: Signal that interrupts a job at its timeout. The OS sends the same signal when a CPU time limit is exceeded.
@@ -317,14 +316,11 @@ def _call_handler(handler: ChildHandler, job: Job, deliveries: list[RemoteDelive
         is_copied_by_worker = any(isinstance(each, _LogForwarder) for each in logging.root.handlers)
         log_capture.install(None if is_copied_by_worker else log_capture.tapped_handler(), as_filter=True)
 
-    django_connections.begin_job()
     bulk_handler = cast("ChildBulkHandler", handler) if isinstance(job.delivery, list) else None
+    subject = deliveries if bulk_handler else delivery
     with (
-        bulk_call() if bulk_handler else log_fields.delivery_context(delivery),
-        tracing.continue_trace(job.trace),
         per_job_context.error_scope(),
-        per_job_context.app_context(),
-        unawaited_coroutines.raise_if_unawaited(),
+        call_scope(subject, per_job_context.app_context(), trace=tracing.continue_trace(job.trace)),
         _job_timeout(job.work, delivery, worker),
         worker.interruption,
     ):

@@ -63,12 +63,18 @@ def _is_open(connection: Any) -> bool:
 
 
 def end_job() -> None:
-    """Called in the event loop. The clean-up precedes the queries of later jobs, but delays no settlement."""
+    """The clean-up precedes the queries of later jobs, but delays no settlement."""
     job = _job.get()
-    if job is not None and any(_jobs_in_transaction(each)[:1] == [job] for each in job.connections.copy()):
-        task = asyncio.create_task(imported("asgiref.sync").sync_to_async(_roll_back_own)(job))
-        _clean_ups.add(task)
-        task.add_done_callback(_clean_ups.discard)
+    if job is None or not any(_jobs_in_transaction(each)[:1] == [job] for each in job.connections.copy()):
+        return
+    try:
+        loop = asyncio.get_running_loop()
+    except RuntimeError:  # in a handler process, where `roll_back_left` follows
+        return
+
+    task = loop.create_task(imported("asgiref.sync").sync_to_async(_roll_back_own)(job))
+    _clean_ups.add(task)
+    task.add_done_callback(_clean_ups.discard)
 
 
 def _roll_back_own(job: _Job) -> None:
