@@ -16,7 +16,7 @@ from sqlalchemy.orm import scoped_session, sessionmaker
 
 from raftq import Rejected, Worker
 from raftq.worker import failed_frames
-from raftq.worker.jobs import job_attempt
+from raftq.worker.jobs import supervisor
 from raftq.worker.threads.held_thread import HeldThread
 from raftq.worker.threads.thread_pool import ThreadPool
 from tests.support.waiting import until
@@ -202,14 +202,14 @@ async def test_a_teardown_that_has_begun_decides_about_its_job(
     worker.middleware(do_nothing)
     worker.handler(QUEUE, timeout_seconds=600)(lambda _: setattr(flask.g, "error", error))
 
-    async def wait(task, seconds, real_wait=job_attempt.wait):
+    async def wait(task, seconds, real_wait=supervisor.wait):
         """The teardown ends only after the worker has noticed the timeout or the end of the grace period."""
-        if seconds == job_attempt.CLEAN_UP_SECONDS:
+        if seconds == supervisor.CLEAN_UP_SECONDS:
             slow_teardown.may_end.set()
         await real_wait(task, seconds if slow_teardown.may_end.is_set() else 0.01)
 
-    monkeypatch.setattr(job_attempt, "wait", wait)
-    monkeypatch.setattr(job_attempt, "CLEAN_UP_SECONDS", 61)
+    monkeypatch.setattr(supervisor, "wait", wait)
+    monkeypatch.setattr(supervisor, "CLEAN_UP_SECONDS", 61)
     await enqueued(client, None)
     with app.app_context():
         async with at_work(worker):
@@ -224,7 +224,7 @@ async def test_a_teardown_that_has_begun_decides_about_its_job(
 async def test_a_teardown_that_hangs_times_out_and_its_late_error_is_logged(
     client, app, worker, slow_teardown, monkeypatch, caplog, has_middleware
 ):
-    monkeypatch.setattr(job_attempt, "CLEAN_UP_SECONDS", 0.01)
+    monkeypatch.setattr(supervisor, "CLEAN_UP_SECONDS", 0.01)
     if has_middleware:
         worker.middleware(do_nothing)
     worker.handler(QUEUE, timeout_seconds=0.2)(lambda _: setattr(flask.g, "error", OSError("no commit")))

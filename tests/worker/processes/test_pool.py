@@ -15,7 +15,7 @@ import pytest
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
 from raftq.worker.calls import shared_timer
-from raftq.worker.jobs import job_attempt
+from raftq.worker.jobs import supervisor
 from raftq.worker.worker import Worker
 from tests.client.fake_nodes import Node
 from tests.support.waiting import until
@@ -256,7 +256,7 @@ def work(seconds: int, delivery: SyncDelivery) -> None:
 async def test_a_job_that_ignores_its_end_is_killed(
     client: AsyncClient, load: Load, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(job_attempt, "CLEAN_UP_SECONDS", 0.1)
+    monkeypatch.setattr(supervisor, "CLEAN_UP_SECONDS", 0.1)
     program = load("""
 @worker.handler("jobs", timeout_seconds=0.3, retries=0, dead_letter_queue="dead")
 def work(body: int) -> None:

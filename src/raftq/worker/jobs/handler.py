@@ -13,7 +13,7 @@ from types import CoroutineType, NoneType
 from typing import TYPE_CHECKING, Any
 
 from raftq.client.consuming.delivery import Delivery, UnstorableValue, lease_of
-from raftq.client.consuming.lease import Lease, WorkSpec
+from raftq.client.consuming.lease import WorkSpec
 from raftq.client.encoding import kinds
 from raftq.client.encoding.tracebacks import traceback_of
 from raftq.client.errors import LeaseLost
@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from raftq.client.values.writing import Dumps
     from raftq.worker.calls.hanging_jobs import RunTimes
     from raftq.worker.failures.settings_cache import SettingsCache
+    from raftq.worker.jobs.call_leases import SingleCallLease
     from raftq.worker.jobs.result_writer import ResultWriter
     from raftq.worker.jobs.settler import Settler
     from raftq.worker.processes.messages import JobResult
@@ -288,19 +289,21 @@ class Handler:
         return asyncio.CancelledError()
 
     async def start_call(
-        self, delivery: HandlerDelivery, context: HandlerContext, work: WorkSpec, thread: HeldThread | None = None
+        self,
+        delivery: HandlerDelivery,
+        lease: SingleCallLease,
+        context: HandlerContext,
+        work: WorkSpec,
+        thread: HeldThread | None = None,
     ) -> Any:
         """Call the function in a process, a thread or the event loop."""
         if context.processes is not None and context.processes.has(self):
             return await context.processes.call(self, delivery, work)
 
-        scope = partial(self._call_in_thread, delivery, context, work)
+        scope = partial(self._call_in_thread, delivery, lease, context, work)
         arguments = self._arguments(delivery)
         is_async = self._is_coroutine_function
-        lease = lease_of(delivery)
         if not self.is_interruptible:
-            if lease.is_cancelled:  # a middleware calls again
-                _stop_if_cancelled(lease)
             lease.shield()
 
         try:
@@ -309,37 +312,51 @@ class Handler:
             )
         except BaseException:
             if not self.is_interruptible:
-                _stop_if_cancelled(lease)
+                lease.stop_if_cancelled()
             raise
 
-        if lease.is_cancelled and lease.is_lost:  # the function knows, so it may have skipped work
-            _stop_if_cancelled(lease)
+        if lease_of(delivery).is_cancelled and lease_of(delivery).is_lost:  # the function may have skipped work
+            lease.stop_if_cancelled()
         self.check_return(delivery, result)
         return None if result is None else self.write_result(delivery, result)
 
     def _call_in_thread(
-        self, delivery: HandlerDelivery, context: HandlerContext, work: WorkSpec, call: Callable[[], Any]
+        self,
+        delivery: HandlerDelivery,
+        lease: SingleCallLease,
+        context: HandlerContext,
+        work: WorkSpec,
+        call: Callable[[], Any],
     ) -> Any:
-        """Make a call in the handler's thread: give it a new Flask application context, and report when it has
-        returned.
-
-        If there are middlewares, the function shares their application context instead of getting a new one.
-        """
-        with NO_CONTEXT if self.is_async or context.middlewares else per_job_context.thread_app_context():
-            result = self._run_tracked(call, delivery)
-            raise_if_all_gave_up([delivery])
+        """If there are middlewares, the function shares their Flask application context instead of getting one."""
+        result = self._run_in_thread(call, [delivery], work, has_app_context=self.is_async or bool(context.middlewares))
         if type(result) is CoroutineType and not self.is_interruptible:
-            context.loop.run(_unshield(delivery))  # the event loop runs the rest, and can interrupt it
-        if work.timeout_seconds is not None and not self.is_async:
-            # Report the end of the job from this thread, so that its timeout no longer limits the lease. The event loop
-            # may be blocked and see the result much later.
-            delivery.finish()
+            context.loop.run(lease.unshield())
         return None if result is None else self.write_result(delivery, result)
+
+    def _run_in_thread(
+        self, call: Callable[[], Any], deliveries: Sequence[HandlerDelivery], work: WorkSpec, *, has_app_context: bool
+    ) -> Any:
+        """The part of a single or bulk call that runs in the function's thread.
+
+        has_app_context: the call has entered Flask's application context in the event loop.
+        """
+        with NO_CONTEXT if has_app_context else per_job_context.thread_app_context():
+            result = self._run_tracked(call, deliveries[0])
+            _raise_if_all_gave_up(deliveries)
+
+        if work.timeout_seconds is not None and not self.is_async:
+            # Report the end of the call from this thread, so that its timeout no longer limits the leases. The event
+            # loop may be blocked and see the result much later.
+            for delivery in deliveries:
+                delivery.finish()
+        return result
 
     def track_task(self, task: asyncio.Task[None]) -> None:
         """Count the task among the `running_calls` until it is done."""
-        self.running_calls.add(task)
-        task.add_done_callback(self.running_calls.discard)
+        if task not in self.running_calls:
+            self.running_calls.add(task)
+            task.add_done_callback(self.running_calls.discard)
 
     def _run_tracked(self, call: Callable[[], Any], delivery: HandlerDelivery) -> Any:
         self.running_calls.add(token := object())
@@ -354,7 +371,7 @@ class Handler:
             self.running_calls.discard(token)
 
 
-def raise_if_all_gave_up(deliveries: Sequence[Delivery]) -> None:
+def _raise_if_all_gave_up(deliveries: Sequence[Delivery]) -> None:
     """Called in a thread whose function has returned, so that Flask's teardown commits no partial work.
 
     Raises LeaseLost if the function has learned of the cancellation of each message, so that none will be acked.
@@ -364,20 +381,6 @@ def raise_if_all_gave_up(deliveries: Sequence[Delivery]) -> None:
         if not (lease.is_cancelled and lease.is_lost) or lease.is_settling:
             return
     raise LeaseLost(lease_of(deliveries[0]).lost_reason)
-
-
-def _stop_if_cancelled(lease: Lease) -> None:
-    """Called for a call that has not done its work.
-
-    Raises CancelledError if its message was cancelled, so that no middleware commits, and no failure is logged.
-    """
-    lease.unshield()
-    if lease.is_cancelled and not lease.is_settling:
-        raise asyncio.CancelledError
-
-
-async def _unshield(delivery: Delivery) -> None:
-    lease_of(delivery).unshield()
 
 
 def _has_yield(function: Callable[..., Any]) -> bool:
