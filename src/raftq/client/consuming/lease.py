@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, Protocol
 import msgspec
 
 from raftq.client.connection.nodes.cluster_identity import ClusterIdentity, ClusterLeft, only_in
-from raftq.client.consuming.lease_scope import LeaseScope
+from raftq.client.consuming.lease_scope import Cancellation, LeaseScope
 from raftq.client.consuming.progress_record import ProgressRecord
 from raftq.client.consuming.settlements import Action, Verb
 from raftq.client.encoding import tracebacks
@@ -114,15 +114,7 @@ class Lease:
     #: The text of LeaseLost. None while the lease is not lost.
     lost_reason: str | None = None
 
-    #: True once the client knows of the message's cancellation, and the event loop time since when. `lost_reason` is
-    #: set only when the job knows too: until then, it may finish its work, and be acked.
-    is_cancelled = False
-    cancelled_at = -math.inf
-    #: True while a cancellation must not interrupt the block, because the work cannot be stopped, or is done.
-    is_shielded = False
-
     #: A worker sets these fields with the methods at the end of this class.
-    _before_interruption: Callable[[], None] | None = None
     _nack_interceptor: NackInterceptor | None = None
     _default_nack_reason: str | None = None
 
@@ -143,6 +135,7 @@ class Lease:
         self.until = until
         self.cluster = cluster
         self.scope = LeaseScope()
+        self.cancellation = Cancellation()
         if message.has_next_steps:
             self.has_next_steps = True
         if message.progress is not None:
@@ -174,6 +167,16 @@ class Lease:
     def is_lost(self) -> bool:
         """Unlike `Delivery.lost`, this tells the job nothing."""
         return self.lost_reason is not None
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether the client knows of a cancellation. Until the job knows too, it may finish its work, and be acked."""
+        return self.cancellation.is_cancelled
+
+    @property
+    def has_accepted_cancellation(self) -> bool:
+        """Whether the job knows of its cancellation, or was interrupted for it, so that it may have skipped work."""
+        return self.lost_reason is not None and self.cancellation.is_cancelled
 
     # Before the work
 
@@ -348,8 +351,7 @@ class Lease:
         return response
 
     async def _settle(self, verb: Verb, options: Mapping[str, Any], linger_seconds: float = 0.0) -> None:
-        if self.is_cancelled:
-            self.refuse_after_cancellation()
+        self.refuse_after_cancellation()
         self.is_settling = True
         self._is_open = False
         try:
@@ -394,7 +396,7 @@ class Lease:
     def enter_block(self) -> None:
         """Raises LeaseLost."""
         self._is_open = False
-        if self.is_cancelled and not self.is_shielded:  # the work has not begun
+        if self.cancellation.is_due:  # the work has not begun
             self.accept_cancellation()
         if self.lost_reason is not None:
             raise LeaseLost(self.lost_reason)
@@ -423,19 +425,17 @@ class Lease:
         """Mark the lease as lost, and cancel the task that handles the message."""
         self.lost_reason = f"{self.subject}: {CANCELLED if self.is_cancelled else why}"
         self._is_open = False
-        self.is_shielded = False
+        self.cancellation.unshield()
         self.scope.interrupt()
 
     def on_cancelled(self, now: float) -> bool:
         """Called when an extension has found the message cancelled. Return whether a job still needs the lease."""
-        self.is_cancelled = True
-        self.cancelled_at = now
+        self.cancellation.on_notice(now)
         if not self._is_taken or self.is_lost:
             return False
 
-        if not self.is_shielded and self.scope.is_running:
-            if self._before_interruption is not None:
-                self._before_interruption()
+        if self.cancellation.is_due and self.scope.is_running:
+            self.cancellation.before_interruption()
             self.lose(CANCELLED)
         return True
 
@@ -446,7 +446,7 @@ class Lease:
 
         self.lost_reason = f"{self.subject}: {CANCELLED}"
         self._is_open = False
-        has_visible_end = self.scope.is_open or self.is_shielded
+        has_visible_end = self.scope.is_open or self.cancellation.is_shielded
         if not has_visible_end and self.keeper.loop is not None:
             with suppress(RuntimeError):  # the event loop is already closed
                 self.keeper.loop.call_soon_threadsafe(self.keeper.release_cancelled, self)
@@ -458,22 +458,21 @@ class Lease:
 
     def refuse_after_cancellation(self) -> None:
         """A job that knows of its cancellation keeps its lease only to exclude other jobs, until its block ends."""
-        if self.is_cancelled and self.is_lost:
+        if self.has_accepted_cancellation:
             raise LeaseLost(self.lost_reason)
 
     def shield(self) -> None:
-        """Called by a worker before work that a cancellation does not interrupt."""
-        self.is_shielded = self.lost_reason is None
+        """Called before work that a cancellation does not interrupt, and after work whose ack it must not prevent."""
+        if self.lost_reason is None:
+            self.cancellation.shield()
 
-    def unshield(self) -> None:
-        """Called by a worker after such work, unless it has succeeded. A cancellation now interrupts the block."""
-        self.is_shielded = False
-        if self.is_cancelled and not self.is_settling:
+    def unshield(self) -> bool:
+        """Called after such work, unless it has succeeded. Return whether a cancellation now interrupts the block."""
+        self.cancellation.unshield()
+        must_stop = self.is_cancelled and not self.is_settling
+        if must_stop:
             self.lose(CANCELLED)
-
-    def on_work_end(self, *, has_succeeded: bool) -> None:
-        """Called by a worker. A cancellation must not take the ack from finished work."""
-        self.is_shielded = has_succeeded
+        return must_stop
 
     # Methods for a worker
 
@@ -482,10 +481,6 @@ class Lease:
 
     def mark_unstoppable(self) -> None:
         self.is_unstoppable = True
-
-    def call_before_interruption(self, hook: Callable[[], None] | None) -> None:
-        """Have the hook called just before a cancellation interrupts the block."""
-        self._before_interruption = hook
 
     def intercept_nack(self, interceptor: NackInterceptor | None) -> None:
         """Pass the next nack to the interceptor first, which may reject a message that has no retries left."""

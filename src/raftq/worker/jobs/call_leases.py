@@ -70,7 +70,7 @@ class SingleCallLease:
         self.check_seconds = self._lease.seconds
 
     def begin(self, before_interruption: Callable[[], None]) -> None:
-        self._lease.call_before_interruption(before_interruption)
+        self._lease.cancellation.call_before_interruption(before_interruption)
 
     def on_task_start(self) -> None:
         self._lease.scope.work_in(asyncio.current_task())
@@ -80,9 +80,9 @@ class SingleCallLease:
 
     def is_needed(self) -> bool:
         """A cancelled job stops by itself: it may still run in its thread, or be cleaning up."""
-        lease = self._lease
-        is_cleaning_up = asyncio.get_running_loop().time() < lease.cancelled_at + CLEAN_UP_SECONDS
-        return not lease.is_lost or lease.is_shielded or is_cleaning_up
+        cancellation = self._lease.cancellation
+        is_cleaning_up = asyncio.get_running_loop().time() < cancellation.cancelled_at + CLEAN_UP_SECONDS
+        return not self._lease.is_lost or cancellation.is_shielded or is_cleaning_up
 
     def before_interruption(self) -> None:
         """The lease calls the hook itself."""
@@ -91,13 +91,16 @@ class SingleCallLease:
         return (is_interrupted or self._lease.is_lost) and not self._lease.is_settling
 
     def on_task_end(self, *, has_succeeded: bool) -> None:
-        self._lease.on_work_end(has_succeeded=has_succeeded)
+        if has_succeeded:
+            self._lease.shield()
+        else:
+            self._lease.cancellation.unshield()  # the call has ended, so there is nothing to interrupt
 
     def failed_deliveries(self, outcome: Outcome) -> Collection[HandlerDelivery]:
         return () if outcome.error is None else self.deliveries
 
     def end(self, _failed: Collection[HandlerDelivery], /) -> None:
-        self._lease.call_before_interruption(None)
+        self._lease.cancellation.call_before_interruption(None)
         self._lease.scope.work_in(asyncio.current_task())
 
     def is_cause_of_interruption(self, *, is_before_timeout: bool) -> bool:  # noqa: ARG002 - for bulk calls
@@ -120,8 +123,7 @@ class SingleCallLease:
 
         Raises CancelledError if its message was cancelled, so that no middleware commits, and no failure is logged.
         """
-        self._lease.unshield()
-        if self._lease.is_cancelled and not self._lease.is_settling:
+        if self._lease.unshield():
             raise asyncio.CancelledError
 
 
@@ -131,12 +133,11 @@ class BulkCallLeases:
     is_interruptible: False for a thread, which cannot be stopped, and so keeps even its cancelled messages.
     """
 
-    _before_interruption: Callable[[], None] | None = None
-
     def __init__(self, deliveries: Sequence[HandlerDelivery], *, is_interruptible: bool) -> None:
         self.deliveries = deliveries
         self._leases = list(map(lease_of, deliveries))
         self._is_interruptible = is_interruptible
+        self._before_interruption: Callable[[], None] | None = None
         self.check_seconds = min(LEASE_CHECK_SECONDS, self._leases[0].seconds / 20)
 
     def begin(self, before_interruption: Callable[[], None]) -> None:
@@ -152,7 +153,8 @@ class BulkCallLeases:
 
     def is_needed(self) -> bool:
         """A loss ends the shield of a lease."""
-        return any(lease.is_shielded and not (self._is_interruptible and lease.is_cancelled) for lease in self._leases)
+        shielded = (lease for lease in self._leases if lease.cancellation.is_shielded)
+        return any(not (self._is_interruptible and lease.is_cancelled) for lease in shielded)
 
     def before_interruption(self) -> None:
         if self._before_interruption is not None and any(lease.is_cancelled for lease in self._leases):

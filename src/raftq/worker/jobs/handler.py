@@ -315,7 +315,7 @@ class Handler:
                 lease.stop_if_cancelled()
             raise
 
-        if lease_of(delivery).is_cancelled and lease_of(delivery).is_lost:  # the function may have skipped work
+        if lease_of(delivery).has_accepted_cancellation:
             lease.stop_if_cancelled()
         self.check_return(delivery, result)
         return None if result is None else self.write_result(delivery, result)
@@ -378,7 +378,7 @@ def _raise_if_all_gave_up(deliveries: Sequence[Delivery]) -> None:
     """
     for delivery in deliveries:
         lease = lease_of(delivery)
-        if not (lease.is_cancelled and lease.is_lost) or lease.is_settling:
+        if not lease.has_accepted_cancellation or lease.is_settling:
             return
     raise LeaseLost(lease_of(deliveries[0]).lost_reason)
 
