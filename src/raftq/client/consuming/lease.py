@@ -8,6 +8,7 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from enum import IntEnum, auto
 from typing import Any, NamedTuple, Protocol
 
 import msgspec
@@ -50,6 +51,34 @@ class WorkSpec(NamedTuple):
 
     def timeout_error(self) -> TimeoutError:
         return TimeoutError(f"it took longer than timeout_seconds={self.timeout_seconds:g}")
+
+
+class LeaseState(IntEnum):
+    """The states in the order of a lease's life. A loss and a `Cancellation` are independent of them.
+
+    | From        | take     | block       | request  | refusal     | other reply | ack reply |
+    |-------------|----------|-------------|----------|-------------|-------------|-----------|
+    | PREFETCHED  | TAKEN    | PREFETCHED  | SETTLING | IN_PROGRESS | SETTLED     | ACKED     |
+    | TAKEN       | TAKEN    | IN_PROGRESS | SETTLING | IN_PROGRESS | SETTLED     | ACKED     |
+    | IN_PROGRESS | TAKEN    | IN_PROGRESS | SETTLING | IN_PROGRESS | SETTLED     | ACKED     |
+    | SETTLING    | SETTLING | SETTLING    | SETTLING | IN_PROGRESS | SETTLED     | ACKED     |
+    | SETTLED     | SETTLED  | SETTLED     | SETTLED  | SETTLED     | SETTLED     | ACKED     |
+    | ACKED       | ACKED    | ACKED       | ACKED    | ACKED       | ACKED       | ACKED     |
+
+    The last four columns are a settlement: without a response yet, refused, or confirmed by a node.
+    """
+
+    #: The program has not got the message yet.
+    PREFETCHED = auto()
+    #: The program has done nothing that might settle the message. Dropping it now logs a warning, unless it is lost.
+    TAKEN = auto()
+    #: A block is responsible for the settlement, or whoever has the receipt.
+    IN_PROGRESS = auto()
+    #: From before the first `await` of a settlement.
+    SETTLING = auto()
+    #: A node has confirmed a nack, a release or a reject.
+    SETTLED = auto()
+    ACKED = auto()
 
 
 class LeaseKeeper(Protocol):
@@ -97,16 +126,7 @@ class Lease:
     #: The reported progress and the job checkpoints. None while the message has neither.
     record: ProgressRecord | None = None
 
-    #: True once the program has got the message.
-    _is_taken = False
-    #: True while the program has the message and has done nothing that might settle it. If the lease is garbage
-    #: collected in this state, a warning is logged.
-    _is_open = False
-    #: True from before the first `await` of a settlement. A refusal resets it, unless the message is settled.
-    is_settling = False
-    #: True once a node has confirmed the settlement, and if that was an ack.
-    _is_settled = False
-    is_acked = False
+    _state = LeaseState.PREFETCHED
     #: True after the program's own ack or transaction, if it had no result.
     acked_without_result = False
     #: The settlement to send in the background after the block, if the last one got no response.
@@ -146,7 +166,7 @@ class Lease:
 
         The garbage collector may call this in any thread.
         """
-        if self._is_open:
+        if self._state is LeaseState.TAKEN and not self.is_lost:
             self.keeper.report_unsettled(self.queue, self.message_id)
         if (slot := self.guard_slot) is not None:
             self.keeper.abandon(slot)
@@ -162,6 +182,15 @@ class Lease:
         """Unique among the client's leases, although a new cluster may issue the same receipt again."""
         generation = 0 if self.cluster is None else self.cluster.generation
         return f"{self.receipt}@{generation}" if generation else self.receipt
+
+    @property
+    def is_settling(self) -> bool:
+        """True from before the first `await` of a settlement, unless that is refused."""
+        return self._state >= LeaseState.SETTLING
+
+    @property
+    def is_acked(self) -> bool:
+        return self._state is LeaseState.ACKED
 
     @property
     def is_lost(self) -> bool:
@@ -194,19 +223,20 @@ class Lease:
 
     def take(self, work: WorkSpec) -> bool:
         """Called when the message is handed to the program. Return False if the lease is already lost."""
-        self._is_taken = True
-        self._is_open = self.lost_reason is None and self.keeper.take(self, work)
-        return self._is_open
+        if not self.is_settling:
+            self._state = LeaseState.TAKEN
+        return self.lost_reason is None and self.keeper.take(self, work)
 
     def take_back(self) -> None:
         """Release a message that was taken for a caller that never got it."""
-        self._is_open = False
+        self.expect_settlement_elsewhere()
         if not self.is_lost:
             self.keeper.release([self])
 
     def expect_settlement_elsewhere(self) -> None:
         """Disable the warning about an unsettled message."""
-        self._is_open = False
+        if self._state is LeaseState.TAKEN:
+            self._state = LeaseState.IN_PROGRESS
 
     def reveal_receipt(self) -> str:
         """Return the receipt for the program, which may settle the message with any client."""
@@ -242,7 +272,6 @@ class Lease:
     async def ack(self, result: bytes | None = None, linger_seconds: float = 0.0) -> None:
         """If no node responds, the ack is repeated in the background after the block."""
         await self._settle("ack", {} if result is None else {"result": result}, linger_seconds)
-        self.is_acked = True
 
     async def ack_or_release(self, result: bytes | None) -> None:
         """The program's own ack. If it fails, the program may rely on another delivery, so a release follows."""
@@ -268,12 +297,10 @@ class Lease:
             await self.ack_with_others()
         else:
             await self._settle("ack", {"background": True}, LINGER_SECONDS)
-            self.is_acked = True
 
     async def ack_dropped_result(self) -> None:
         """Called by a worker for a result that it cannot send, so that no reader takes the result for None."""
         await self._settle("ack", {"results_dropped": True}, self._followed_linger_seconds())
-        self.is_acked = True
 
     def _followed_linger_seconds(self) -> float:
         """With a backlog, fewer and larger requests finish the work sooner. Otherwise lingering only adds latency."""
@@ -284,9 +311,9 @@ class Lease:
             reason = self._default_nack_reason
         self.refuse_after_cancellation()
         if (interceptor := self._nack_interceptor) is not None and not self.is_settling:
-            # Set `is_settling` first, so that the worker does not ack the message while the interceptor runs.
+            # Begin the settlement first, so that the worker does not ack the message while the interceptor runs.
             self._nack_interceptor = None
-            self.is_settling = True
+            self._advance_to(LeaseState.SETTLING)
             try:
                 if await interceptor(reason, traceback):
                     return
@@ -302,18 +329,17 @@ class Lease:
         await self._settle("release", {**options, "reason": None if reason is None else _truncate_reason(reason)})
 
     def release_in_background(self) -> None:
-        self.is_settling = True
-        self._is_open = False
+        self._advance_to(LeaseState.SETTLING)
         self.keeper.release([self])
 
     def release_after_block(self) -> None:
         """Let the worker's block end with a release in the background, instead of a nack."""
-        self.is_settling = True
+        self._advance_to(LeaseState.SETTLING)
         self._unanswered = ("release", {})
 
     def leave_release_to_consumer(self) -> None:
         """Let the worker's block end without a settlement, since the consumer releases the message with others."""
-        self.is_settling = True
+        self._advance_to(LeaseState.SETTLING)
 
     async def reject(self, reason: str | None, traceback: str | None) -> None:
         """If no node responds, the reject is repeated in the background after the block."""
@@ -329,8 +355,7 @@ class Lease:
 
     async def transact(self, operations: Sequence[Operation], result: bytes | None) -> Transacted:
         results = {} if result is None else {"results": [msgspec.Raw(result)]}
-        self.is_settling = True
-        self._is_open = False
+        self._advance_to(LeaseState.SETTLING)
         try:
             ack = {"ack": {"queue": self.queue, "receipts": [self.receipt], **results}}
             with only_in(self.cluster):
@@ -345,15 +370,13 @@ class Lease:
             raise
 
         self.keeper.drop(self)
-        self.is_settling = self._is_settled = True
-        self.is_acked = True
+        self._state = LeaseState.ACKED
         self.acked_without_result = result is None
         return response
 
     async def _settle(self, verb: Verb, options: Mapping[str, Any], linger_seconds: float = 0.0) -> None:
         self.refuse_after_cancellation()
-        self.is_settling = True
-        self._is_open = False
+        self._advance_to(LeaseState.SETTLING)
         try:
             if self.record is not None and verb != "ack" and self.lost_reason is None:
                 await self.record.flush(self)
@@ -377,15 +400,20 @@ class Lease:
         self.keeper.drop(self)
         if status != "done":
             raise self.too_late_error(verb)
-        self.is_settling = self._is_settled = True
+        self._advance_to(LeaseState.ACKED if verb == "ack" else LeaseState.SETTLED)
+
+    def _advance_to(self, state: LeaseState) -> None:
+        """A further settlement must not undo one that a node has confirmed."""
+        self._state = max(self._state, state)
 
     def _after_refusal(self) -> None:
         """A refused request leaves the message unsettled, unless another request has settled it."""
-        self.is_settling = self._is_settled
+        if self._state is LeaseState.SETTLING:
+            self._state = LeaseState.IN_PROGRESS
 
     def too_late_error(self, verb: str) -> LeaseLost:
         why = f"its lease had expired{self.keeper.cause()}"
-        if self._is_settled:
+        if self._state >= LeaseState.SETTLED:
             why = "it was settled before"
         elif self.cluster is not None and self.cluster.is_left:
             why = "its lease is from a cluster that the client has left"
@@ -395,7 +423,7 @@ class Lease:
 
     def enter_block(self) -> None:
         """Raises LeaseLost."""
-        self._is_open = False
+        self.expect_settlement_elsewhere()
         if self.cancellation.is_due:  # the work has not begun
             self.accept_cancellation()
         if self.lost_reason is not None:
@@ -407,7 +435,7 @@ class Lease:
 
     def after_block(self) -> None:
         """Give up an unsettled lease if its outermost block has ended. Repeat a settlement that got no response."""
-        if self._is_settled or self.scope.task is not None:
+        if self._state >= LeaseState.SETTLED or self.scope.task is not None:
             return
 
         if self.is_cancelled and self._unanswered is None:
@@ -424,14 +452,13 @@ class Lease:
     def lose(self, why: str) -> None:
         """Mark the lease as lost, and cancel the task that handles the message."""
         self.lost_reason = f"{self.subject}: {CANCELLED if self.is_cancelled else why}"
-        self._is_open = False
         self.cancellation.unshield()
         self.scope.interrupt()
 
     def on_cancelled(self, now: float) -> bool:
         """Called when an extension has found the message cancelled. Return whether a job still needs the lease."""
         self.cancellation.on_notice(now)
-        if not self._is_taken or self.is_lost:
+        if self._state is LeaseState.PREFETCHED or self.is_lost:
             return False
 
         if self.cancellation.is_due and self.scope.is_running:
@@ -445,7 +472,6 @@ class Lease:
             return
 
         self.lost_reason = f"{self.subject}: {CANCELLED}"
-        self._is_open = False
         has_visible_end = self.scope.is_open or self.cancellation.is_shielded
         if not has_visible_end and self.keeper.loop is not None:
             with suppress(RuntimeError):  # the event loop is already closed
