@@ -24,7 +24,7 @@ _LIBRARY = "OpenTelemetry"
 #: Trace context of the message that the current task handles. Used only without OpenTelemetry.
 _current: ContextVar[Mapping[str, str]] = ContextVar("raftq_trace", default={})  # noqa: B039 - never modified
 _job_span: ContextVar[JobSpan | None] = ContextVar("raftq_job_span", default=None)
-_NO_SPAN = nullcontext()
+NO_SPAN = nullcontext()
 
 
 class JobSpan:
@@ -60,7 +60,7 @@ class JobSpan:
 
 
 def job_span(handler: str) -> AbstractContextManager[JobSpan | None]:
-    return JobSpan(handler) if imported(OPENTELEMETRY) else _NO_SPAN
+    return JobSpan(handler) if imported(OPENTELEMETRY) else NO_SPAN
 
 
 def outgoing_attributes() -> Mapping[str, str]:
@@ -88,7 +88,7 @@ def producer_span(destination: str, count: int = 1) -> AbstractContextManager[No
     No span is created outside of a trace, since bulk loads and outbox relays would then start a trace for each request.
     """
     if not _is_recording():
-        return _NO_SPAN
+        return NO_SPAN
     attributes = {} if count == 1 else {"messaging.batch.message_count": count}
     return _span("send", destination, attributes, kind=imported(OPENTELEMETRY).SpanKind.PRODUCER)
 
@@ -101,7 +101,7 @@ def no_new_http_trace() -> AbstractContextManager[None]:
     utilities = imported("opentelemetry.instrumentation.utils")
     suppress = getattr(utilities, "suppress_http_instrumentation", None)
     if suppress is None or _is_recording():
-        return _NO_SPAN
+        return NO_SPAN
     return BestEffort(_LIBRARY, suppress())
 
 
@@ -124,7 +124,7 @@ def consumer_span(queue: str, message_id: str, attributes: Mapping[str, Attribut
     """Run the block in the message's trace, and in a consumer span if the program uses OpenTelemetry."""
     has_trace = not attributes.keys().isdisjoint(TRACE_FIELDS)
     if not has_trace and not imported(OPENTELEMETRY) and not _current.get(None):
-        return _NO_SPAN
+        return NO_SPAN
     return _consumer_span(queue, message_id, attributes)
 
 

@@ -192,7 +192,8 @@ class Handler:
 
     def check_return(self, _delivery: HandlerDelivery, result: Any, /) -> None:
         """Called in the job's own process when the function has returned. Raises if that is no success."""
-        raise_if_returned(result)
+        if result is not None:
+            raise_if_returned(result)
 
     def wants_result(self, delivery: Delivery) -> bool:
         return self.result_seconds is not None or delivery.needs_result
@@ -364,7 +365,8 @@ class Handler:
         job.thread_id = threading.get_ident()
         try:
             result = call()
-            raise_if_returned(result)  # here already, so that Flask's teardown gets the error
+            if result is not None:
+                raise_if_returned(result)  # here already, so that Flask's teardown gets the error
             return result
         finally:
             job.thread_id = None

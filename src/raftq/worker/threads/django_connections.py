@@ -127,12 +127,13 @@ def _on_connection_created(connection: Any, **_: Any) -> None:
         connection.connect()
 
 
-def begin_job() -> None:
-    """Call this in the job's own context."""
+def begin_job() -> bool:
+    """Call this in the job's own context. Return whether the program uses Django's databases."""
     track()
     if _is_tracking:
         _checked.set(set())
         django_transactions.begin_job()
+    return _is_tracking
 
 
 def end_function() -> None:
