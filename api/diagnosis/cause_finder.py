@@ -346,7 +346,8 @@ class CauseFinder:
         def find(chunk: Sequence[QueueDiagnostics]) -> list[Finding]:
             view = self._node.replica.stale()
             now_ms = self._node.replica.wall_ms()
-            return [found for queue in chunk if (found := self._waits.find(view, queue, now_ms, detailed=detailed))]
+            existing = [queue for queue in chunk if view.settings(queue.key) is not None]  # the search takes steps
+            return [found for queue in existing if (found := self._waits.find(view, queue, now_ms, detailed=detailed))]
 
         active = [queue for queue in queues if detailed or queue.leased or self._history.changed_recently(queue)]
         return await self._scanner.map_in_steps(list(filter(has_backlog, active)), find, 1)

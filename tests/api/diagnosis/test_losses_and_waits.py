@@ -6,9 +6,11 @@ from unittest.mock import AsyncMock, patch
 import pytest
 
 from raftq.api.diagnosis import dead_letter_reasons, peer_discards, producer_rules
+from raftq.api.diagnosis.cause_finder import CauseFinder
 from raftq.api.request.peer_client import PeerResponses
 from raftq.api.trackers.producer_records import Producer, ProducerTracker
 from raftq.queues import versions
+from raftq.queues.commands import DeleteQueue
 from raftq.queues.expiry import Expire
 from raftq.requests import EXPIRED_TASK
 from tests.api.conftest import Client, Serve
@@ -135,7 +137,7 @@ async def test_a_priority_starves_until_it_is_served(client: Client) -> None:
     assert "priority 5 keeps the workers busy" in found["starved-priority"]["text"]
     await settle(client, count=2)
     await send(client, priority=5)
-    assert await causes(client, JOBS) == {}
+    assert list(await causes(client, JOBS)) == ["no-consumer"]
 
 
 @pytest.mark.parametrize("remedy", ["cancel", "--max-failures 3"])
@@ -321,7 +323,7 @@ async def test_hours_of_slow_jobs_are_a_long_wait_before_and_after_the_first_ack
     wait(client, 100)
     receipts = await lease(client)
     wait(client, 5)
-    assert await causes(client, JOBS) == {}, "the worker has only just started"
+    assert list(await causes(client, JOBS)) == ["no-consumer"], "the worker has only just started"
     for _ in range(2):
         for _ in range(3):
             wait(client, 30)
@@ -418,3 +420,14 @@ async def test_the_advised_redrive_leaves_out_expired_tasks(client: Client, seco
         await settle(client, "reject", reason=reason)
     advice = (await causes(client))["dead-letters"]["help"]
     assert ("redrive dead --reason" in advice) == ("raise `expires`" in advice) == (second == EXPIRED_TASK)
+
+
+async def test_a_queue_that_is_deleted_during_the_search_does_not_fail_it(client: Client) -> None:
+    async def delete_and_find(*arguments: Any, find: Any = CauseFinder._find_waits, **options: Any) -> Any:
+        client.replica.apply(DeleteQueue("default/jobs"))
+        return await find(*arguments, **options)
+
+    await send(client)
+    wait(client, 90)
+    with patch.object(CauseFinder, "_find_waits", delete_and_find):
+        assert list(await causes(client, JOBS)) == ["no-consumer"]
