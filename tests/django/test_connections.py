@@ -1,6 +1,8 @@
 """A worker's database connections. `combinations/` has a real PostgreSQL drop them."""
 
 import asyncio
+import subprocess
+import sys
 from contextlib import suppress
 
 import pytest
@@ -237,3 +239,34 @@ def test_a_transaction_that_a_bulk_call_leaves_open_ends_with_it(shop, leak, is_
     handler = shop.worker.bulk_handler("imports", size=1, concurrency=1, retries=0)(async_work if is_async else work)
     handler.enqueue_many([True, False])
     assert shop.run() == ["kept"]
+
+
+FIRST_QUERY_IN_A_JOB = """
+import asyncio, sys
+from asgiref.sync import sync_to_async
+from django.conf import settings
+from django.db import transaction
+from raftq import Worker
+
+settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}})
+worker = Worker(concurrency=1)
+
+@worker.task
+async def job(leaks: bool) -> None:
+    if leaks:
+        await sync_to_async(transaction.set_autocommit)(False)
+    else:
+        print(await sync_to_async(transaction.get_autocommit)())
+
+job.enqueue_many([job.message(True), job.message(False)])
+assert "django.db.backends.signals" not in sys.modules
+asyncio.run(worker.run(until_empty=True))
+"""
+
+
+@pytest.mark.slow
+def test_the_transaction_of_the_job_that_loads_the_database_backend_ends_with_it(raftq_server, tmp_path):
+    ran = subprocess.run(
+        [sys.executable, "-P", "-c", FIRST_QUERY_IN_A_JOB], cwd=tmp_path, capture_output=True, text=True, check=False
+    )
+    assert ran.stdout == "True\n", ran.stderr

@@ -73,11 +73,12 @@ class _Guard:
 def track() -> None:
     """Begin to track the connections of this process, if it has imported Django. Later calls do nothing."""
     global _is_tracking
-    if _is_tracking or (signals := imported("django.db.backends.signals")) is None:
+    if _is_tracking or imported("django.db") is None:
         return
 
     _is_tracking = True
     try:
+        signals = import_module("django.db.backends.signals")  # a job may be the first to load a backend
         signals.connection_created.connect(_on_connection_created)
         _guard_this_thread()
         sync = import_module("asgiref.sync")  # Django's own import of it may be lazy
