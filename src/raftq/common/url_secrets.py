@@ -14,7 +14,10 @@ MASK = "***"
 # They stop at a double quote and at a backslash, so that a line of JSON stays valid.
 _PASSWORD = re.compile(
     r"""
-    (://[^\s/:"\\\[,|]*:)                       # the user, who may have an e-mail address
+    (
+        :(?://|\\+/\\+/)                        # PHP's JSON escapes the slashes
+        [^\s/:"\\\[,|]*:                        # the user, who may have an e-mail address
+    )
     (?!\d+[?\#]|\d{2,5}[',|])                   # a port, before a query or another field that has an @
     [^\s/"\\]+(?=@(?!sha256:))                  # not the tag of a container image
     |
@@ -35,7 +38,11 @@ _TOKEN = re.compile(
 _PARAMETER = re.compile(
     r"""
     (
-        (?:[?&\#]|&amp;|%3F|%26)                # also in a URL that is a parameter of another
+        (?:
+            [?&\#] | &amp; | \\u0026            # the last is from Go's JSON
+            | %3F | %26                         # in a URL that is a parameter of another
+            | ;(?=password=|pwd=)               # as for JDBC and ODBC
+        )
         (?:(?:[\w.\[\]-]|%5[BD]){0,64}(?:\[|%5B))?  # as in `auth[token]`
         (?:
             [\w.-]{0,64}
