@@ -225,7 +225,7 @@ def probes(client):
 
 
 def read_only(client):
-    """Return the error of each kind of call in a read-only transaction, after its callback of `on_commit` has sent."""
+    """Return the error of each kind of call in a read-only transaction, and what `on_commit` sends around it."""
     from django.tasks import task
 
     calls = {
@@ -238,11 +238,12 @@ def read_only(client):
     for name, call in calls.items():
         with read_only_transaction():
             transaction.on_commit(call)
-        try:
-            with read_only_transaction():
+        with read_only_transaction():
+            try:
                 call()
-        except transaction.TransactionManagementError as error:
-            errors[name] = str(error)
+            except transaction.TransactionManagementError as error:
+                errors[name] = str(error)
+                transaction.on_commit(call)
     return {"errors": errors, "sent": [client.purge_queue(queue) for queue in ("reports", "exports", "default")]}
 
 
