@@ -253,6 +253,10 @@ def test_the_final_step_runs_once_after_both_branches_despite_repetitions(client
 
 
 BOOKINGS = """
+import asyncio, concurrent.futures, contextlib, contextvars
+
+one_thread = concurrent.futures.ThreadPoolExecutor(1)
+
 def insert(name):
     Session.execute(text("INSERT INTO bookings VALUES (:name)"), {"name": name})
 
@@ -275,6 +279,16 @@ def book_and_count(name: str):
         count(fails=True)
     assert name != "failed"
     Session.commit()
+
+@contextlib.asynccontextmanager
+async def own_async_session():
+    with own_session():
+        yield
+
+@worker.task(name="async.name")
+@own_async_session()
+async def book_in_thread(name: str):
+    await asyncio.get_running_loop().run_in_executor(one_thread, contextvars.copy_context().run, book_and_count, name)
 """
 
 
@@ -287,6 +301,7 @@ def bookings(client, tmp_path, monkeypatch):
         database.execute("CREATE TABLE bookings (name)")
         program.stored = lambda: [name for (name,) in database.execute("SELECT name FROM bookings")]
         yield program
+    program.one_thread.shutdown()
     program.Session.remove()
     program.Session.bind.dispose()
 
@@ -296,6 +311,14 @@ def test_the_next_job_does_not_commit_the_rows_of_a_failed_one(bookings):
     bookings.undecorated.enqueue()
     bookings.book_and_count.enqueue("failed")
     bookings.book.enqueue("good")
+    work(bookings.worker)
+    assert bookings.stored() == ["good"]
+
+
+@pytest.mark.extended
+def test_a_task_that_an_async_job_calls_in_a_thread_cleans_up_that_threads_session(bookings):
+    for name in "failed", "good":
+        bookings.book_in_thread.enqueue(name)
     work(bookings.worker)
     assert bookings.stored() == ["good"]
 
