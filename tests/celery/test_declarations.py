@@ -271,6 +271,15 @@ def test_a_queue_of_the_program_that_is_named_like_the_dead_letters_stays_if_it(
     assert names(site) == ["listener.dead"]
 
 
+def test_the_dead_letters_that_an_earlier_listener_has_kept_stay(site):
+    for settings in {"dead_letter_queue": "listener.dead"}, {}:
+        with site.app().connection() as connection:
+            temporary()(connection).declare()
+            site.client.change_queue("listener", settings)
+            reject_one(connection)
+    assert site.tasks("listener.dead") == [None, None]
+
+
 def test_the_dead_letters_stay_for_a_listener_that_creates_the_queue_again_during_its_removal(site, monkeypatch):
     async def delete_and_create(client, queue, real=routing.delete_queue):
         await real(client, queue)

@@ -12,6 +12,7 @@ sweep can repeat a removal that was interrupted.
 """
 
 import asyncio
+import math
 import random
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -186,11 +187,13 @@ async def _remove_if_unused(client: AsyncClient, token: Token) -> None:
     removed = [each for exchange in token.exchanges for each in await routing.unbind(client, exchange, token.queue)]
     max_bytes = None
     names_dead_letter_queue = False
+    rejected = math.inf  # an interrupted removal has deleted the queue with its counts
     with suppress(NotFound):  # tasks are also sent by the queue's name, without a binding
         settings = await client.queue_settings(token.queue)
         max_bytes = settings["max_bytes"]
         names_dead_letter_queue = settings["dead_letter_queue"] is not None
         await client.change_queue(token.queue, {"max_bytes": _CLOSED})
+        rejected = (await client.stats(token.queue))["totals"]["dead_lettered"]
     if await is_used():
         with suppress(NotFound):
             await client.queue_settings(token.queue)  # a binding would create a queue that another process has removed
@@ -202,15 +205,18 @@ async def _remove_if_unused(client: AsyncClient, token: Token) -> None:
         await routing.delete_queue(client, token.queue)
     if not names_dead_letter_queue:
         with suppress(NotFound, Forbidden):  # a token needs no grant on `QUEUE.dead` to reject a message
-            await _remove_dead_letters(client, token.queue)
+            await _remove_dead_letters(client, token.queue, rejected)
     await routing.delete_own_topics(client, token.queue, token.exchanges)
     await client.delete_queue(register)
 
 
-async def _remove_dead_letters(client: AsyncClient, queue: str) -> None:
-    """Delete the `QUEUE.dead` of a deleted queue, unless it contains a task, or a program uses it."""
+async def _remove_dead_letters(client: AsyncClient, queue: str, count_max: float) -> None:
+    """Delete the `QUEUE.dead` of a deleted queue, unless it contains a task, or a program uses it.
+
+    count_max: how many dead letters the deleted queue has produced. An earlier queue of its name has kept any others.
+    """
     dead = implicit_dead_letter_queue(queue)
-    if not await _has_only_unread_dead_letters(client, dead, queue):
+    if not await _has_only_unread_dead_letters(client, dead, queue, count_max):
         return
 
     # Nodes have no conditional delete, and `max_bytes` stops no dead letter. But none arrives while `queue` is missing.
@@ -221,10 +227,10 @@ async def _remove_dead_letters(client: AsyncClient, queue: str) -> None:
         await client.delete_queue(dead)
 
 
-async def _has_only_unread_dead_letters(client: AsyncClient, dead: str, source: str) -> bool:
+async def _has_only_unread_dead_letters(client: AsyncClient, dead: str, source: str, count_max: float) -> bool:
     """Nodes do not say who has created a queue, and a program may have one of its own with this name."""
     stats = await client.stats(dead)
-    if stats["totals"]["delivered"] or not stats["ready"]:
+    if stats["totals"]["delivered"] or not 0 < stats["ready"] <= count_max:
         return False
 
     async for message in client.find(dead):
