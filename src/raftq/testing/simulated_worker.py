@@ -456,7 +456,7 @@ class SimulatedWorker:
                 except Rejected as error:
                     failure = error
             decision = decide(failure, delivery, handler.retries, self._settings(job), is_outage=is_outage)
-            if self._waits_for_release(job, handler, failure):
+            if self._waits_for_release(job, handler, delivery, failure):
                 decision = Decision("release", unfit_jobs.delay_seconds_after(job.unfit_releases))
                 job.unfit_releases += 1
             else:
@@ -489,13 +489,16 @@ class SimulatedWorker:
         for _, caused in self._jobs.topics.with_copies(self._messages, recorded_before):
             self._depths[caused.id] = deepest + 1
 
-    def _waits_for_release(self, job: Job, handler: Handler, failure: BaseException | None) -> bool:
+    def _waits_for_release(self, job: Job, handler: Handler, delivery: Delivery, failure: BaseException | None) -> bool:
         """Return whether a real worker would leave the message to another release of the program."""
         if failure is None or not self._follow_failures or job.unfit_releases >= unfit_jobs.RELEASES_MIN:
             return False
         if isinstance(failure, UnknownKind):
             return True
-        return unfit_jobs.is_invalid_message(failure) and unfit_jobs.is_patient(handler, self._settings(job))
+
+        outlasts_wait = unfit_jobs.outlasts_wait(delivery, self._jobs.wall_ms(self._jobs.now_seconds))
+        is_patient = unfit_jobs.is_patient(handler, self._settings(job))
+        return unfit_jobs.is_invalid_message(failure) and is_patient and outlasts_wait
 
     def _breaker(self, queue: str, handler: Handler) -> CircuitBreaker | None:
         seconds = handler.retries.circuit_breaker_seconds

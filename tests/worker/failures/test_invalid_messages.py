@@ -227,3 +227,19 @@ def test_a_recorder_otherwise_raises_the_error():
         client.queue(QUEUE).enqueue(INVOICE)
         with pytest.raises(Rejected, match=INVALID_BODY):
             recorder.work(worker)
+
+
+@pytest.mark.parametrize(("seconds", "waits"), [(60, False), (2 * 3600 - 60, False), (3 * 3600, True)])
+@with_memory_node
+async def test_a_message_that_could_expire_during_its_wait_is_a_dead_letter_at_once(
+    client, monkeypatch, seconds, waits
+):
+    await client.queue(QUEUE).enqueue(INVOICE, expires_seconds=seconds)
+    [message] = (await client.peek(QUEUE)).messages
+    monkeypatch.setattr(unfit_jobs, "time", SimpleNamespace(time=lambda: message.enqueued_at_ms / 1000))
+
+    worker, _ = release(client, "old")
+    async with at_work(worker):
+        await asyncio.sleep(5)
+    stats = await client.stats(QUEUE)
+    assert (stats["delayed"], stats["totals"]["dead_lettered"]) == (waits, not waits)

@@ -55,6 +55,14 @@ def is_patient(handler: FailurePolicy, settings: Mapping[str, Any]) -> bool:
     return handler.retries.maximum is None and not has_dead_letter_queue
 
 
+def outlasts_wait(delivery: Delivery, now_ms: int | None = None) -> bool:
+    """An invalid message waits only in a queue that discards what expires, so it must live well beyond its wait."""
+    if delivery.expires_at_ms is None:
+        return True
+    now_ms = int(time.time() * 1000) if now_ms is None else now_ms
+    return delivery.expires_at_ms - now_ms > 2 * WAIT_SECONDS * 1000
+
+
 def delay_seconds_after(releases: int) -> float:
     """Return the delay of a job that was already released this many times during its wait."""
     return min(DELAY_SECONDS_MIN * 2.0 ** min(releases, 64), DELAY_SECONDS_MAX)

@@ -172,7 +172,7 @@ class Settler:
         """Leave an invalid message to another release. Return False if it must become a dead letter instead."""
         handler = self._handler
         settings = await handler.settings.cached(context.client, delivery.queue)
-        if not unfit_jobs.is_patient(handler, settings):
+        if not (unfit_jobs.is_patient(handler, settings) and unfit_jobs.outlasts_wait(delivery)):
             return False
 
         reason = failure_text(error)
