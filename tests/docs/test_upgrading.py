@@ -30,6 +30,6 @@ def test_the_program_lists_each_limited_queue_with_its_own_dead_letters(raftq_se
             client.queue(queue).enqueue("failed")
             client.reject(queue, [client.lease(queue)[0].receipt])
 
-    exec(PROGRAM, {})  # noqa: S102
+    exec(PROGRAM, {})  # noqa: S102 - the program is from the manual
     listed = {line.partition(":")[0] for line in capsys.readouterr().out.splitlines()}
     assert listed == {"implicit", "named", "split.0", "split.1", "own-limit", LONG}

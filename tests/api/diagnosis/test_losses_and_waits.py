@@ -137,7 +137,7 @@ async def test_a_priority_starves_until_it_is_served(client: Client) -> None:
     assert "priority 5 keeps the workers busy" in found["starved-priority"]["text"]
     await settle(client, count=2)
     await send(client, priority=5)
-    assert list(await causes(client, JOBS)) == ["no-consumer"]
+    assert await causes(client, JOBS) == {}
 
 
 @pytest.mark.parametrize("remedy", ["cancel", "--max-failures 3"])
@@ -323,7 +323,7 @@ async def test_hours_of_slow_jobs_are_a_long_wait_before_and_after_the_first_ack
     wait(client, 100)
     receipts = await lease(client)
     wait(client, 5)
-    assert list(await causes(client, JOBS)) == ["no-consumer"], "the worker has only just started"
+    assert await causes(client, JOBS) == {}, "the worker has only just started"
     for _ in range(2):
         for _ in range(3):
             wait(client, 30)
