@@ -261,3 +261,20 @@ async def test_the_teardown_gets_the_error_of_a_missing_await(client, app, worke
     await enqueued(client, [1])
     assert await drain(app, worker) == {"rejected" if forgets else "acked": 1}
     assert ["never awaited" in str(error) for error in errors] == [forgets]
+
+
+async def test_a_missing_await_in_the_future_that_a_thread_returns_fails_the_job(client, app, worker):
+    loop = asyncio.get_running_loop()
+    has_torn_down = threading.Event()
+    app.teardown_appcontext(lambda _: has_torn_down.set())
+
+    async def forget() -> None:
+        await until(has_torn_down.is_set)
+        asyncio.sleep(0)
+
+    @worker.handler(QUEUE)
+    def work(_numbers: list):
+        return asyncio.run_coroutine_threadsafe(forget(), loop)
+
+    await enqueued(client, [1])
+    assert await drain(app, worker) == {"rejected": 1}

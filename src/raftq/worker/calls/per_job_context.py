@@ -51,10 +51,11 @@ def thread_app_context() -> AbstractContextManager[Any]:
 
 @contextmanager
 def _with_await_check(application: AbstractContextManager[Any]) -> Iterator[None]:
-    from raftq.worker.calls.unawaited_coroutines import raise_if_unawaited  # only a running worker needs it
+    from raftq.worker.calls.unawaited_coroutines import raise_if_unawaited_so_far  # only a running worker needs it
 
-    with application, raise_if_unawaited():
+    with application:
         yield
+        raise_if_unawaited_so_far()
 
 
 class _LoggedTeardown:

@@ -126,6 +126,14 @@ class raise_if_unawaited:  # noqa: N801 - used like a function. A class is faste
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         _found.reset(self._token)
         if self._names and kind is None:
-            raise RuntimeError(
-                f"coroutine '{self._names[0]}' was never awaited, so its work was not done: write `await` before it"
-            )
+            raise _error_for(self._names[0])
+
+
+def raise_if_unawaited_so_far() -> None:
+    """Raise now what the enclosing `raise_if_unawaited` would raise at its end."""
+    if names := _found.get():
+        raise _error_for(names[0])
+
+
+def _error_for(name: str) -> RuntimeError:
+    return RuntimeError(f"coroutine '{name}' was never awaited, so its work was not done: write `await` before it")
