@@ -3,6 +3,8 @@
 import asyncio
 import subprocess
 import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
@@ -203,6 +205,7 @@ def test_the_rollback_of_one_async_job_keeps_the_call_of_another(shop, caplog):
 
 
 LEAKS = {"atomic": lambda: transaction.atomic().__enter__(), "manual": lambda: transaction.set_autocommit(False)}
+LEAKS["raw"] = lambda: connection.cursor().execute("BEGIN")
 
 
 @pytest.mark.parametrize("leak", LEAKS.values(), ids=LEAKS)
@@ -231,7 +234,11 @@ def test_a_transaction_that_a_bulk_call_leaves_open_ends_with_it(shop, leak, is_
         if leaks[0]:
             leak()
         else:
-            shop.seen.append("kept" if query().get_autocommit() else "in the open transaction")
+            shop.seen.append(
+                "kept"
+                if query().get_autocommit() and not connection.connection.in_transaction
+                else "in the open transaction"
+            )
 
     async def async_work(leaks: list[bool]) -> None:
         await sync_to_async(work)(leaks)
@@ -239,6 +246,68 @@ def test_a_transaction_that_a_bulk_call_leaves_open_ends_with_it(shop, leak, is_
     handler = shop.worker.bulk_handler("imports", size=1, concurrency=1, retries=0)(async_work if is_async else work)
     handler.enqueue_many([True, False])
     assert shop.run() == ["kept"]
+
+
+def note_state(shop):
+    with transaction.atomic():
+        is_own = len(query().atomic_blocks) == 1 and connection.commit_on_exit
+    shop.seen.append("own transaction" if is_own else "in the open transaction")
+
+
+@pytest.mark.parametrize("leak", ["atomic", "manual"])
+def test_a_transaction_that_a_job_leaves_in_an_executors_thread_takes_no_later_jobs_rows(shop, leak):
+    @shop.worker.task(retries=1, backoff_seconds=0.01)
+    async def work(leaks: bool):
+        if leaks:
+            asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+        await asyncio.to_thread(LEAKS[leak] if leaks else lambda: note_state(shop))
+
+    shop.worker.concurrency = 1
+    work.enqueue_many([work.message(True), work.message(False)])
+    assert shop.run() == ["own transaction"]
+
+
+@pytest.mark.parametrize("commits", [False, True])
+def test_a_transaction_that_begins_after_its_job_may_commit_and_takes_no_later_jobs_rows(shop, commits):
+    has_ended = threading.Event()
+
+    def outlast_job():
+        assert has_ended.wait(120)
+        transaction.set_autocommit(False)
+        query()
+        shop.seen.append("still open" if not transaction.get_autocommit() else "rolled back too early")
+        if commits:
+            transaction.commit()
+            transaction.set_autocommit(True)
+
+    @shop.worker.task(retries=0)
+    async def work(is_first: bool):
+        if is_first:
+            shop.background = asyncio.create_task(sync_to_async(outlast_job)())
+            await asyncio.sleep(0)
+        else:
+            has_ended.set()
+            await shop.background
+            await sync_to_async(note_state)(shop)
+
+    shop.worker.concurrency = 1
+    work.enqueue_many([work.message(True), work.message(False)])
+    assert shop.run() == ["still open", "own transaction"]
+
+
+def test_a_transaction_of_the_driver_is_not_taken_for_that_of_an_earlier_job(shop):
+    def in_drivers_transaction():
+        connection.connection.execute("BEGIN")
+        shop.seen.append(query().connection.in_transaction)
+        connection.connection.execute("COMMIT")
+
+    @shop.worker.task(retries=0)
+    async def work(is_first: bool):
+        await sync_to_async(query if is_first else in_drivers_transaction)()
+
+    shop.worker.concurrency = 1
+    work.enqueue_many([work.message(True), work.message(False)])
+    assert shop.run() == [True]
 
 
 FIRST_QUERY_IN_A_JOB = """

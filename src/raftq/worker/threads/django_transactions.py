@@ -5,11 +5,15 @@ stays open across an `await`, or after its job, therefore catches the queries an
 """
 
 import asyncio
+from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any
 
 from raftq.client.integrations import imported, report_failure
 from raftq.client.log import Log
+
+#: libpq's PQTRANS_INTRANS and PQTRANS_INERROR.
+_POSTGRESQL_IN_TRANSACTION = (2, 3)
 
 _log = Log("raftq.worker")
 
@@ -17,6 +21,7 @@ _log = Log("raftq.worker")
 class _Job:
     def __init__(self) -> None:
         self.connections: set[Any] = set()
+        self.has_ended = False
 
 
 _job: ContextVar[_Job | None] = ContextVar("raftq_database_job", default=None)
@@ -34,6 +39,11 @@ def note_use(connection: Any) -> None:
     if job is not None:
         job.connections.add(connection)
 
+    owners = _jobs_in_transaction(connection)
+    is_left = bool(owners) and owners[0].has_ended and owners[0] is not job
+    if is_left and not connection.allow_thread_sharing:
+        _roll_back_before_use(connection)
+
     if not _is_open(connection):
         connection._raftq_jobs = [] if job is None else [job]
     elif is_of_other_job(connection):
@@ -41,6 +51,16 @@ def note_use(connection: Any) -> None:
         _log.warning_once(
             "a job has made a query in the open transaction of another job, whose rollback would undo it. Async jobs "
             "share one database connection: keep each transaction within one function, and pass that to sync_to_async"
+        )
+
+
+def _roll_back_before_use(connection: Any) -> None:
+    """`end_job` cannot reach an executor's thread, and misses a transaction that begins after a job's timeout."""
+    was_in_block = connection.in_atomic_block
+    _roll_back(connection)
+    if was_in_block:  # the caller may be entering what it takes for a nested block, which would now not be atomic
+        raise imported("django.db").InterfaceError(
+            "an earlier job has left transaction.atomic() open on this connection, which was now closed: try again"
         )
 
 
@@ -62,10 +82,33 @@ def _is_open(connection: Any) -> bool:
     return bool(connection.in_atomic_block or (is_manual and connection.settings_dict["AUTOCOMMIT"]))
 
 
+def _has_raw_transaction(connection: Any) -> bool:
+    """Return whether the driver reports a transaction that Django does not know of, as after the statement `BEGIN`."""
+    driver = connection.connection
+    if driver is None or not connection.autocommit:
+        return False
+    if connection.vendor == "postgresql":
+        return driver.info.transaction_status in _POSTGRESQL_IN_TRANSACTION
+    with suppress(connection.Database.Error):  # its own thread may have closed the connection just now
+        return bool(getattr(driver, "in_transaction", False))
+    return False
+
+
+def _owner_of_transaction(connection: Any) -> _Job | None:
+    """A raw transaction counts as that of the last job that has made a query."""
+    jobs = getattr(connection, "_raftq_jobs", [])
+    has_transaction = _is_open(connection) or _has_raw_transaction(connection)
+    return jobs[0] if jobs and has_transaction else None
+
+
 def end_job() -> None:
     """The clean-up precedes the queries of later jobs, but delays no settlement."""
     job = _job.get()
-    if job is None or not any(_jobs_in_transaction(each)[:1] == [job] for each in job.connections.copy()):
+    if job is None:
+        return
+
+    job.has_ended = True
+    if not any(_owner_of_transaction(each) is job for each in job.connections.copy()):
         return
     try:
         loop = asyncio.get_running_loop()
@@ -79,14 +122,14 @@ def end_job() -> None:
 
 def _roll_back_own(job: _Job) -> None:
     for connection in imported("django.db").connections.all(initialized_only=True):
-        if _jobs_in_transaction(connection)[:1] == [job]:
+        if _owner_of_transaction(connection) is job:
             _roll_back(connection)
 
 
 def roll_back_left() -> None:
     """Called in a thread whose call has ended. A connection that a test shares among threads may be in use."""
     for connection in imported("django.db").connections.all(initialized_only=True):
-        if _jobs_in_transaction(connection) and not connection.allow_thread_sharing:
+        if _owner_of_transaction(connection) and not connection.allow_thread_sharing:
             _roll_back(connection)
 
 
@@ -95,7 +138,9 @@ def _roll_back(connection: Any) -> None:
     if connection.in_atomic_block:
         _log.error("a job has ended within transaction.atomic(), so its transaction is rolled back")
     else:
-        _log.warning_once("a job has ended with autocommit off, so whatever it has not committed is rolled back")
+        _log.warning_once(
+            "a job has ended with autocommit off, or after BEGIN, so whatever it has not committed is rolled back"
+        )
 
     connection.in_atomic_block = connection.needs_rollback = False
     connection.atomic_blocks = []
