@@ -253,9 +253,8 @@ def test_the_final_step_runs_once_after_both_branches_despite_repetitions(client
 
 
 BOOKINGS = """
-import asyncio, concurrent.futures, contextlib, contextvars
-
-one_thread = concurrent.futures.ThreadPoolExecutor(1)
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
 
 def insert(name):
     Session.execute(text("INSERT INTO bookings VALUES (:name)"), {"name": name})
@@ -280,15 +279,11 @@ def book_and_count(name: str):
     assert name != "failed"
     Session.commit()
 
-@contextlib.asynccontextmanager
-async def own_async_session():
-    with own_session():
-        yield
-
 @worker.task(name="async.name")
-@own_async_session()
 async def book_in_thread(name: str):
-    await asyncio.get_running_loop().run_in_executor(one_thread, contextvars.copy_context().run, book_and_count, name)
+    if name == "failed":
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    await asyncio.to_thread(book_and_count, name)
 """
 
 
@@ -301,7 +296,6 @@ def bookings(client, tmp_path, monkeypatch):
         database.execute("CREATE TABLE bookings (name)")
         program.stored = lambda: [name for (name,) in database.execute("SELECT name FROM bookings")]
         yield program
-    program.one_thread.shutdown()
     program.Session.remove()
     program.Session.bind.dispose()
 
@@ -316,7 +310,7 @@ def test_the_next_job_does_not_commit_the_rows_of_a_failed_one(bookings):
 
 
 @pytest.mark.extended
-def test_a_task_that_an_async_job_calls_in_a_thread_cleans_up_that_threads_session(bookings):
+def test_a_function_that_an_async_job_runs_in_a_thread_cleans_up_that_threads_session(bookings):
     for name in "failed", "good":
         bookings.book_in_thread.enqueue(name)
     work(bookings.worker)
