@@ -225,7 +225,7 @@ def probes(client):
 
 
 def read_only(client):
-    """Return the error of each kind of call in a read-only transaction, and what `on_commit` sends around it."""
+    """Return the error of each kind of call in a read-only transaction, after its callback of `on_commit` has sent."""
     from django.tasks import task
 
     calls = {
@@ -238,12 +238,11 @@ def read_only(client):
     for name, call in calls.items():
         with read_only_transaction():
             transaction.on_commit(call)
-        with read_only_transaction():
-            try:
+        try:
+            with read_only_transaction():
                 call()
-            except transaction.TransactionManagementError as error:
-                errors[name] = str(error)
-                transaction.on_commit(call)
+        except transaction.TransactionManagementError as error:
+            errors[name] = str(error)
     return {"errors": errors, "sent": [client.purge_queue(queue) for queue in ("reports", "exports", "default")]}
 
 

@@ -52,7 +52,7 @@ def test_an_idle_poll_is_one_request_and_a_claim_does_not_read_the_backlog(datab
 def assert_refusals_when_read_only(default, server):
     server.clear()
     found = run("read_only", DATABASES={"default": default}, RAFTQ_WORKER="__main__.worker")
-    assert found["sent"] == [6, 2, 2]
+    assert found["sent"] == [3, 1, 1]
     assert list(found["errors"]) == ["task", "many tasks", "handler", "Django task"]
     for name, text in found["errors"].items():
         lacks_outbox = "mysql" in default["ENGINE"] and name != "Django task"

@@ -58,9 +58,6 @@ def put(backend: str, instructions: task_rows.RelayInstructions, queue: str, job
         row.save(using=own.alias)
     except DatabaseError as error:
         if is_read_only_error(own, error):
-            # Nothing was written. Django would otherwise drop the callback of a program that follows the advice.
-            if own.in_atomic_block:
-                transaction.set_rollback(False, using=own.alias)
             raise transaction.TransactionManagementError(
                 f"the task cannot wait for the commit: the outbox is in the database {own.alias!r}, which is read-only "
                 "here. Enqueue it in transaction.on_commit(), or outside the transaction"
