@@ -205,7 +205,6 @@ def test_the_rollback_of_one_async_job_keeps_the_call_of_another(shop, caplog):
 
 
 LEAKS = {"atomic": lambda: transaction.atomic().__enter__(), "manual": lambda: transaction.set_autocommit(False)}
-LEAKS["raw"] = lambda: connection.cursor().execute("BEGIN")
 
 
 @pytest.mark.parametrize("leak", LEAKS.values(), ids=LEAKS)
@@ -234,11 +233,7 @@ def test_a_transaction_that_a_bulk_call_leaves_open_ends_with_it(shop, leak, is_
         if leaks[0]:
             leak()
         else:
-            shop.seen.append(
-                "kept"
-                if query().get_autocommit() and not connection.connection.in_transaction
-                else "in the open transaction"
-            )
+            shop.seen.append("kept" if query().get_autocommit() else "in the open transaction")
 
     async def async_work(leaks: list[bool]) -> None:
         await sync_to_async(work)(leaks)
@@ -268,7 +263,7 @@ def test_a_transaction_that_a_job_leaves_in_an_executors_thread_takes_no_later_j
 
 
 @pytest.mark.parametrize("commits", [False, True])
-def test_a_transaction_that_begins_after_its_job_may_commit_and_takes_no_later_jobs_rows(shop, commits):
+def test_a_transaction_that_begins_after_its_jobs_timeout_may_commit_and_takes_no_later_jobs_rows(shop, commits):
     has_ended = threading.Event()
 
     def outlast_job():
@@ -280,34 +275,47 @@ def test_a_transaction_that_begins_after_its_job_may_commit_and_takes_no_later_j
             transaction.commit()
             transaction.set_autocommit(True)
 
+    @shop.worker.task(retries=0, timeout_seconds=0.05)
+    async def slow():
+        shop.call = asyncio.create_task(sync_to_async(outlast_job)())
+        await asyncio.shield(shop.call)  # on a slow machine, the timeout could precede the start of the call
+
     @shop.worker.task(retries=0)
-    async def work(is_first: bool):
-        if is_first:
-            shop.background = asyncio.create_task(sync_to_async(outlast_job)())
-            await asyncio.sleep(0)
-        else:
-            has_ended.set()
-            await shop.background
-            await sync_to_async(note_state)(shop)
+    async def later():
+        has_ended.set()
+        await shop.call
+        await sync_to_async(note_state)(shop)
 
     shop.worker.concurrency = 1
-    work.enqueue_many([work.message(True), work.message(False)])
+    slow.enqueue()
+    later.enqueue()
     assert shop.run() == ["still open", "own transaction"]
 
 
-def test_a_transaction_of_the_driver_is_not_taken_for_that_of_an_earlier_job(shop):
-    def in_drivers_transaction():
-        connection.connection.execute("BEGIN")
-        shop.seen.append(query().connection.in_transaction)
-        connection.connection.execute("COMMIT")
+def test_the_transaction_of_a_task_that_outlives_its_job_stays_open(shop):
+    may_begin = asyncio.Event()
+
+    async def begin():
+        await may_begin.wait()
+        await sync_to_async(LEAKS["manual"])()
+
+    def finish():
+        shop.seen.append("rolled back" if query().get_autocommit() else "open")
+        transaction.commit()
+        transaction.set_autocommit(True)
 
     @shop.worker.task(retries=0)
     async def work(is_first: bool):
-        await sync_to_async(query if is_first else in_drivers_transaction)()
+        if is_first:
+            shop.background = asyncio.create_task(begin())
+        else:
+            may_begin.set()
+            await shop.background
+            await sync_to_async(finish)()
 
     shop.worker.concurrency = 1
     work.enqueue_many([work.message(True), work.message(False)])
-    assert shop.run() == [True]
+    assert shop.run() == ["open"]
 
 
 FIRST_QUERY_IN_A_JOB = """

@@ -222,7 +222,7 @@ async def _remove_dead_letters(client: AsyncClient, queue: str, count_max: float
     # Nodes have no conditional delete, and `max_bytes` stops no dead letter. But none arrives while `queue` is missing.
     with suppress(NotFound):
         await client.queue_settings(queue)
-        return  # the next listener has created the queue again, and will remove both
+        return  # the next listener has created the queue again, and may reject further messages
     if not await _holds_tasks(client, dead):
         await client.delete_queue(dead)
 

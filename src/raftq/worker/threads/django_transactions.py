@@ -5,15 +5,12 @@ stays open across an `await`, or after its job, therefore catches the queries an
 """
 
 import asyncio
-from contextlib import suppress
+from collections.abc import Collection
 from contextvars import ContextVar
 from typing import Any
 
 from raftq.client.integrations import imported, report_failure
 from raftq.client.log import Log
-
-#: libpq's PQTRANS_INTRANS and PQTRANS_INERROR.
-_POSTGRESQL_IN_TRANSACTION = (2, 3)
 
 _log = Log("raftq.worker")
 
@@ -21,7 +18,9 @@ _log = Log("raftq.worker")
 class _Job:
     def __init__(self) -> None:
         self.connections: set[Any] = set()
-        self.has_ended = False
+        #: After the job's end, the connections on which its transaction counts as left open. A task that the job has
+        #: started may still use the others.
+        self.abandoned: Collection[Any] = ()
 
 
 _job: ContextVar[_Job | None] = ContextVar("raftq_database_job", default=None)
@@ -40,7 +39,7 @@ def note_use(connection: Any) -> None:
         job.connections.add(connection)
 
     owners = _jobs_in_transaction(connection)
-    is_left = bool(owners) and owners[0].has_ended and owners[0] is not job
+    is_left = bool(owners) and owners[0] is not job and connection in owners[0].abandoned
     if is_left and not connection.allow_thread_sharing:
         _roll_back_before_use(connection)
 
@@ -82,37 +81,22 @@ def _is_open(connection: Any) -> bool:
     return bool(connection.in_atomic_block or (is_manual and connection.settings_dict["AUTOCOMMIT"]))
 
 
-def _has_raw_transaction(connection: Any) -> bool:
-    """Return whether the driver reports a transaction that Django does not know of, as after the statement `BEGIN`."""
-    driver = connection.connection
-    if driver is None or not connection.autocommit:
-        return False
-    if connection.vendor == "postgresql":
-        return driver.info.transaction_status in _POSTGRESQL_IN_TRANSACTION
-    with suppress(connection.Database.Error):  # its own thread may have closed the connection just now
-        return bool(getattr(driver, "in_transaction", False))
-    return False
-
-
-def _owner_of_transaction(connection: Any) -> _Job | None:
-    """A raw transaction counts as that of the last job that has made a query."""
-    jobs = getattr(connection, "_raftq_jobs", [])
-    has_transaction = _is_open(connection) or _has_raw_transaction(connection)
-    return jobs[0] if jobs and has_transaction else None
-
-
 def end_job() -> None:
     """The clean-up precedes the queries of later jobs, but delays no settlement."""
     job = _job.get()
     if job is None:
         return
-
-    job.has_ended = True
-    if not any(_owner_of_transaction(each) is job for each in job.connections.copy()):
-        return
     try:
         loop = asyncio.get_running_loop()
     except RuntimeError:  # in a handler process, where `roll_back_left` follows
+        return
+
+    # The function of an interrupted job goes on in its thread, and may still open a connection or a transaction.
+    left_open = [each for each in job.connections.copy() if _jobs_in_transaction(each)[:1] == [job]]
+    own_task = asyncio.current_task()
+    was_interrupted = own_task is not None and own_task.cancelling() > 0
+    job.abandoned = job.connections if was_interrupted else left_open
+    if not left_open:
         return
 
     task = loop.create_task(imported("asgiref.sync").sync_to_async(_roll_back_own)(job))
@@ -122,14 +106,14 @@ def end_job() -> None:
 
 def _roll_back_own(job: _Job) -> None:
     for connection in imported("django.db").connections.all(initialized_only=True):
-        if _owner_of_transaction(connection) is job:
+        if _jobs_in_transaction(connection)[:1] == [job]:
             _roll_back(connection)
 
 
 def roll_back_left() -> None:
     """Called in a thread whose call has ended. A connection that a test shares among threads may be in use."""
     for connection in imported("django.db").connections.all(initialized_only=True):
-        if _owner_of_transaction(connection) and not connection.allow_thread_sharing:
+        if _jobs_in_transaction(connection) and not connection.allow_thread_sharing:
             _roll_back(connection)
 
 
@@ -138,9 +122,7 @@ def _roll_back(connection: Any) -> None:
     if connection.in_atomic_block:
         _log.error("a job has ended within transaction.atomic(), so its transaction is rolled back")
     else:
-        _log.warning_once(
-            "a job has ended with autocommit off, or after BEGIN, so whatever it has not committed is rolled back"
-        )
+        _log.warning_once("a job has ended with autocommit off, so whatever it has not committed is rolled back")
 
     connection.in_atomic_block = connection.needs_rollback = False
     connection.atomic_blocks = []
