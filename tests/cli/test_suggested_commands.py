@@ -62,6 +62,7 @@ async def _fill(url: str, namespace: str) -> dict[str, str]:
         "message": delayed.id,
         "dead_letter": letter.id,
         "dead_letter_queue": "dead",
+        "dead": "dead",
         "dead_letters": "empty",  # a redrive of it takes nothing that the other commands need
         "failed_message": failed.id,
         "target": "other",
@@ -106,7 +107,7 @@ async def test_the_commands_of_every_cause_change_only_the_users_namespace_and_c
         applied = other_cluster.replica.status().applied_index
         out = (await raftq("why", "--namespace", "shop", "--url", url)).out
         assert all(f"({kind})" in out for kind in TEMPLATES)
-        placeholders = {"ID...": facts["message"], "NUMBER": "5", "NEW": "new", "QUEUE": "jobs"}
+        placeholders = {"ID...": facts["message"], "NUMBER": "5", "NEW": "new", "QUEUE": "jobs", "SIZE": "1GB"}
         unattended = {
             ("leases", "end"): ["--yes"],
             ("queues", "redrive"): ["--no-wait"],

@@ -98,9 +98,10 @@ def fill_dead_letters_and_redrive(scenario: Scenario, queue: str) -> None:
 
     limit = scenario.root.queue_settings(scenario.dead)["max_bytes"]
     scenario.admin.change_queue(scenario.dead, {"max_bytes": 1})
-    messages = [NewMessage(body="refused", group=letter.group) for letter in scenario.admin.find(scenario.dead)]
+    count = scenario.root.queue_settings(scenario.queue)["partitions"]  # only those that have dead letters refuse
+    names = [f"{scenario.queue}.{index}" for index in range(count or 0)] or [scenario.queue]
     with pytest.raises(Refused, match=f"its dead letters in {scenario.dead}"):
-        scenario.admin.transact([Enqueue(scenario.queue, messages[:1])])
+        scenario.admin.transact([Enqueue(name, [NewMessage(body="refused")]) for name in names])
     redrive(scenario, queue)
     scenario.admin.change_queue(scenario.dead, {"max_bytes": limit})
 

@@ -12,6 +12,8 @@ from functools import partial
 from types import ModuleType
 from unittest import mock
 
+import pytest
+
 from raftq.client.connection.http import direct_pool
 from tests.pairs import plan, properties, scenario, services
 from tests.pairs.tables import PLAIN, TABLES
@@ -69,7 +71,7 @@ def _run(shared: services.Services, rows: dict[str, str]) -> str | None:
             else:
                 running.play()
                 properties.check_delivery(running)
-    except Exception as error:
+    except (Exception, pytest.fail.Exception) as error:
         steps = [frame.name for frame in traceback.extract_tb(error.__traceback__) if "tests/pairs/" in frame.filename]
         return f"{type(error).__name__} in {' > '.join(steps[1:])}: {error!s:.700}"
     return None
