@@ -218,9 +218,9 @@ def refuse_body_in_older_release(scenario: Scenario, queue: str) -> None:
 
     def refuse() -> None:
         older.handler(queue, concurrency=1, prefetch=0)(job)
-        with mock.patch.multiple(
-            unfit_jobs, DELAY_SECONDS_MIN=unfit_jobs.DELAY_SECONDS_MAX, next_delay_seconds=stop_after
-        ):
+        # A message waits only if it expires well after the wait.
+        times = {"DELAY_SECONDS_MIN": unfit_jobs.DELAY_SECONDS_MAX, "WAIT_SECONDS": 1.0}
+        with mock.patch.multiple(unfit_jobs, **times, next_delay_seconds=stop_after):
             scenario.await_(asyncio.wait_for(older.run(signals=False), WAIT_SECONDS))
         story = scenario.root.story(refused[0])
         assert any("another release" in hold.text for hold in story.holds), story
@@ -253,6 +253,8 @@ def delete_with_id(scenario: Scenario, queue: str) -> None:
 
 
 def undo_and_retry_deletion(scenario: Scenario, queue: str) -> None:
+    if queue == scenario.queue and scenario.depth(queue):  # the old retention could remove the producer's new messages
+        scenario.settings["retention_seconds"] = None
     undo(scenario, queue)
     before = scenario.contents()
     delete_with_id(scenario, queue)
