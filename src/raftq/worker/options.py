@@ -13,6 +13,13 @@ from raftq.client.validation import (
 )
 from raftq.worker.failures.decision import BackoffOption, Retries, RetryOn
 
+#: The options that are settings of the queue, and so apply across all workers.
+QUEUE_SETTINGS = ("strict_order", "max_leased_per_group", "fair", "max_leased", "rate_limit", "rate_seconds")
+#: The largest values that a node accepts.
+_MAXIMUMS = {"max_leased_per_group": 1_000, "max_leased": 1_000_000, "rate_limit": 1_000_000}
+_RATE_SECONDS_MIN = 0.1
+_RATE_SECONDS_MAX = 3_600
+
 
 class HandlerOptions(NamedTuple):
     """`Worker.handler` describes the fields. None means that an option is not set."""
@@ -34,6 +41,14 @@ class HandlerOptions(NamedTuple):
     lease_seconds: float = 30.0
     groups: Sequence[str] | None = None
 
+    # All handlers of a queue must agree on these, even if they take different groups.
+    strict_order: bool | None = None
+    max_leased_per_group: int | None = None
+    fair: bool | None = None
+    max_leased: int | None = None
+    rate_limit: int | None = None
+    rate_seconds: float | None = None
+
     @classmethod
     def from_arguments(cls, arguments: Mapping[str, Any]) -> HandlerOptions:
         """Select the options among a function's arguments, and validate them. Raises TypeError or ValueError."""
@@ -41,15 +56,23 @@ class HandlerOptions(NamedTuple):
         options._check()
 
         dead = queue_name(options.dead_letter_queue) if options.dead_letter_queue else None
-        return options._replace(dead_letter_queue=dead)
+        # Declarations that mean the same get one form, so that they compare equal.
+        return options._replace(
+            dead_letter_queue=dead,
+            strict_order=options.strict_order or None,
+            max_leased_per_group=None if options.strict_order else options.max_leased_per_group,
+            fair=options.fair or None,
+            rate_seconds=options.rate_limit and (options.rate_seconds or 1),
+        )
 
     def _check(self) -> None:
         check_attempts(self.retries, self.timeout_seconds)
         check_seconds(backoff_seconds=self.retry_policy().backoff_seconds)
         check_circuit_breaker(self.circuit_breaker_seconds)
         check_seconds(result_seconds=self.result_seconds)
-        if not isinstance(self.keep_log, bool | None):
-            raise TypeError(f"keep_log must be True or False, not {self.keep_log!r}")
+        for name in ("keep_log", "strict_order", "fair"):
+            if not isinstance(getattr(self, name), bool | None):
+                raise TypeError(f"{name} must be True or False, not {getattr(self, name)!r}")
 
         check_count("concurrency", self.concurrency, 1)
         check_count("prefetch", self.prefetch, 0)
@@ -57,6 +80,42 @@ class HandlerOptions(NamedTuple):
         check_seconds(lease_seconds=self.lease_seconds)
         if not self.lease_seconds:
             raise ValueError("lease_seconds must be more than 0")
+
+        self._check_limits()
+
+    def _check_limits(self) -> None:
+        if isinstance(self.rate_limit, str):
+            raise TypeError(
+                f"rate_limit is a number, not {self.rate_limit!r}: for 100 jobs a minute, write rate_limit=100, "
+                "rate_seconds=60. It counts the jobs of all workers together"
+            )
+        for name, maximum in _MAXIMUMS.items():
+            value = getattr(self, name)
+            check_count(name, value, 1)
+            if value is not None and value > maximum:
+                raise ValueError(f"{name} must be at most {maximum:,}, not {value:,}")
+
+        if self.strict_order and self.max_leased_per_group not in (None, 1):
+            raise ValueError("strict_order runs one job of a group at a time: leave max_leased_per_group out")
+
+        if self.rate_seconds is None:
+            return
+        check_seconds(rate_seconds=self.rate_seconds)
+        if self.rate_limit is None:
+            raise ValueError("rate_seconds needs rate_limit, the number of jobs that may start in that time")
+        if not _RATE_SECONDS_MIN <= self.rate_seconds <= _RATE_SECONDS_MAX:
+            raise ValueError(
+                f"rate_seconds must be from {_RATE_SECONDS_MIN} to {_RATE_SECONDS_MAX:,}, not {self.rate_seconds}"
+            )
+
+    @property
+    def needs_groups(self) -> bool:
+        """Whether a message without a group would escape a declared setting."""
+        return bool(self.strict_order or self.max_leased_per_group)
+
+    def queue_settings(self) -> dict[str, Any]:
+        """Return the settings that the handler declares for its queue."""
+        return {name: value for name in QUEUE_SETTINGS if (value := getattr(self, name)) is not None}
 
     def for_queue(self, queue: str, defaults: HandlerOptions) -> HandlerOptions:
         """Return the options that apply to a handler of `queue`. Raises TypeError or ValueError."""

@@ -253,6 +253,13 @@ class Worker:
         process: bool | None = None,
         dead_letter_queue: str | None = None,
         keep_log: bool | None = None,
+        group_by: str | None = None,
+        strict_order: bool | None = None,
+        max_leased_per_group: int | None = None,
+        fair: bool | None = None,
+        max_leased: int | None = None,
+        rate_limit: int | None = None,
+        rate_seconds: float | None = None,
     ) -> TaskDecorator: ...
     def task(
         self,
@@ -276,6 +283,13 @@ class Worker:
         process: bool | None = None,
         dead_letter_queue: str | None = None,
         keep_log: bool | None = None,
+        group_by: str | None = None,
+        strict_order: bool | None = None,
+        max_leased_per_group: int | None = None,
+        fair: bool | None = None,
+        max_leased: int | None = None,
+        rate_limit: int | None = None,
+        rate_seconds: float | None = None,
         **unknown: Any,
     ) -> TaskFunction[..., Any] | TaskDecorator:
         """Make a function a task: `function.enqueue(...)` stores a call, and a worker makes it.
@@ -295,6 +309,10 @@ class Worker:
             concurrency, prefetch, lease_seconds, process: As for `handler`. They need a `queue`, whose tasks agree.
             dead_letter_queue: As for `handler`. The tasks of a queue must agree.
             keep_log: As for `handler`.
+            group_by: The name of the parameter whose value is the group of each call: text, an integer or a UUID.
+                `using(group=)` overrides it.
+            strict_order, max_leased_per_group, fair, max_leased, rate_limit, rate_seconds: As for `handler`. They need
+                a `queue`, whose tasks agree.
             **unknown: Any other option raises a TypeError, which says what to write instead.
 
         Raises:
@@ -320,9 +338,13 @@ class Worker:
         of_messages = {"priority": priority, "delay_seconds": delay_seconds, "expires_seconds": expires_seconds}
         defaults = call_options.merged_options("task", {}, of_messages)
         call_options.refuse_early_expiry(defaults)
+        declaration.refuse_reordering(options, defaults)
 
         def register[**P, R](function: Callable[P, R], /) -> TaskFunction[P, R]:
             signature = TaskSignature(declaration.task_name(function, name), function, calling_frame().f_locals)
+            if group_by is not None:
+                declaration.check_group_by(group_by, signature, self._client)
+
             handlers = {
                 each: declaration.create_handler(function, signature, each, own, self._defaults)
                 for each, own in by_queue.items()
@@ -331,7 +353,9 @@ class Worker:
                 self._add_handler(each, handler)
             self._has_outbox_callers = True
             self._warn_of_atomic_requests()
-            definition = TaskDefinition(signature.name, signature, handlers, self._client, defaults)
+            definition = TaskDefinition(
+                signature.name, signature, handlers, self._client, defaults, group_by, bool(options.queue_settings())
+            )
             return TaskFunction(function, definition, defaults)
 
         return register if function is None else register(function)
@@ -355,6 +379,12 @@ class Worker:
         circuit_breaker_seconds: float | None = None,
         keep_log: bool | None = None,
         outbox: Literal[False] | None = None,
+        strict_order: bool | None = None,
+        max_leased_per_group: int | None = None,
+        fair: bool | None = None,
+        max_leased: int | None = None,
+        rate_limit: int | None = None,
+        rate_seconds: float | None = None,
     ) -> Callable[[Callable[P, R]], HandlerFunction[P, R]]:
         """Call the decorated function with each message of the queue. A synchronous function runs in a thread.
 
@@ -394,6 +424,14 @@ class Worker:
             keep_log: Copy the last 16 KiB that each attempt logs to the cluster's archive, for `raftq messages show`,
                 the dashboard and `story`. A log that cannot be kept never affects its job.
             outbox: False makes `enqueue` send at once, even in a Django transaction.
+            strict_order: Run the jobs of a group one after another, and stop the group if one fails for good. Each call
+                needs a group, and can have no priority or delay. This option and the following are settings of the
+                queue, and apply across all workers. The worker sets them, and takes no job of a queue that lacks one.
+                An operator's number wins.
+            max_leased_per_group: The most jobs of one group that run at once. Each call needs a group.
+            fair: Let the groups take turns.
+            max_leased: The most jobs of the queue that run at once.
+            rate_limit, rate_seconds: The most jobs that start in any period of `rate_seconds`, which is 1 by default.
 
         Raises:
             TypeError: The function cannot be a handler, or an option has the wrong type.
@@ -426,6 +464,12 @@ class Worker:
         circuit_breaker_seconds: float | None = None,
         middleware: bool = True,
         outbox: Literal[False] | None = None,
+        strict_order: bool | None = None,
+        max_leased_per_group: int | None = None,
+        fair: bool | None = None,
+        max_leased: int | None = None,
+        rate_limit: int | None = None,
+        rate_seconds: float | None = None,
     ) -> "BulkDecorator":  # noqa: UP037 - for `inspect.signature`
         """Call the decorated function with lists of the queue's messages. Producers still enqueue single messages.
 
@@ -441,6 +485,8 @@ class Worker:
             timeout_seconds: As for `handler`, but for one call.
             retries, backoff_seconds, retry_on, dead_letter_queue, lease_seconds, groups: As for `handler`.
             process, result_seconds, circuit_breaker_seconds, outbox: As for `handler`.
+            strict_order, max_leased_per_group, fair, max_leased, rate_limit, rate_seconds: As for `handler`. They count
+                messages, not calls.
             middleware: A middleware takes one delivery, so it cannot wrap this function. A worker with middlewares
                 starts only if this is False.
 
@@ -514,6 +560,7 @@ class Worker:
         dedup_until: DedupUntil | None = None,
         missed: Literal["skip", "one"] = "one",
         repeat: int | None = None,
+        group: str | None = None,
     ) -> Callable[[S], S]:
         """Run the decorated task or handler periodically. Each tick is one job, however many workers declare it.
 
@@ -526,6 +573,7 @@ class Worker:
             cron, time_zone, interval_seconds, missed, repeat: As for `Schedule`. Give `cron` or `interval_seconds`.
             body: The arguments of a task, as a dict by name. For a handler, its argument.
             dedup_until: With "done", a tick is skipped while the previous job is unfinished.
+            group: The group of each job. By default, the task's `group_by` takes it from `body`.
 
         Raises:
             TypeError: The function is no handler of this worker, or the body does not fit it.
@@ -539,7 +587,7 @@ class Worker:
                 print("reporting")
         """
         times = {"cron": cron, "time_zone": time_zone, "interval_seconds": interval_seconds}
-        return self._schedules.decorator(name, times | {"missed": missed, "repeat": repeat}, body, dedup_until)
+        return self._schedules.decorator(name, times | {"missed": missed, "repeat": repeat}, body, dedup_until, group)
 
     @cached_property
     def _schedules(self) -> DeclaredSchedules:
@@ -586,7 +634,7 @@ class Worker:
             async def define_queues() -> None:
                 mails = worker.client.queue("mails")
                 await mails.define(if_missing=True)
-                await mails.change(rate_limit=10)
+                await mails.change(retention_seconds=86_400)
         """
         _check_hook("on_start", function)
         self._on_start.append(function)

@@ -206,6 +206,6 @@ async def test_a_group_without_an_effect_is_warned_of_once_and_changes_no_settin
         await step.aenqueue_many([step.using(group="ada").message()] * 2)
     await drain(worker)
 
-    assert caplog.text.count("--strict-order yes") == (not settings)
+    assert caplog.text.count("strict_order=True") == (not settings)
     assert (await client.queue_settings(TASKS))["max_leased_per_group"] == settings.get("max_leased_per_group")
     assert "has waited for a signal" not in caplog.text

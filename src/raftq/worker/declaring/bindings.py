@@ -8,6 +8,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.consuming.lease import WorkSpec
 from raftq.worker.arguments.kind_routing import HandlerList
 from raftq.worker.jobs.handler import Handler
+from raftq.worker.options import QUEUE_SETTINGS
 
 _OF_CONSUMERS = ("concurrency", "prefetch", "lease_seconds")
 
@@ -63,6 +64,7 @@ def add_handler(bindings: list[QueueBinding], queue: str, handler: Handler) -> Q
             continue
         others = binding.options["groups"]
         if groups and others and set(groups).isdisjoint(others):
+            _check_same_settings(queue, handler, binding.handlers[0])
             continue
 
         compared = _handlers_to_compare(handler, binding.handlers)
@@ -71,6 +73,7 @@ def add_handler(bindings: list[QueueBinding], queue: str, handler: Handler) -> Q
             refuse_mixing(queue, handler, remaining)
             check = _check_tasks_share if handler.is_task else _check_handlers_share
             check(queue, handler, remaining)
+            _check_same_settings(queue, handler, remaining[0])
 
         # Update the list in place: a running worker reads it, and so calls the new function. New options apply from
         # the worker's next run.
@@ -95,6 +98,16 @@ def refuse_mixing(queue: str, handler: Handler, others: Iterable[Handler]) -> No
             raise ValueError(
                 f"{other.name} and {handler.name} both use {queue}, but tasks and handlers would take each other's "
                 "messages: give one of them another queue"
+            )
+
+
+def _check_same_settings(queue: str, handler: Handler, other: Handler) -> None:
+    """A setting applies to all jobs of a queue, so it must be visible at each of its functions."""
+    for setting in QUEUE_SETTINGS:
+        if getattr(handler.declared_options, setting) != getattr(other.declared_options, setting):
+            raise ValueError(
+                f"{other.name} and {handler.name} share the queue {queue}: give them the same {setting}, or different "
+                "queues"
             )
 
 

@@ -24,7 +24,7 @@ from raftq.client.settings import Schedule, ScheduleState
 from raftq.client.validation import queue_name
 from raftq.client.values.writing import encode_hook
 from raftq.common import cron_syntax
-from raftq.requests import SCHEDULE_FILE_ATTRIBUTE, DedupUntil, GenericSchedule
+from raftq.requests import ID_BYTES_MAX, SCHEDULE_FILE_ATTRIBUTE, DedupUntil, GenericSchedule
 from raftq.worker.enqueuing.method_objects import target_of
 from raftq.worker.enqueuing.worker_client import WorkerClient
 from raftq.worker.failures import queue_setup
@@ -62,7 +62,7 @@ class DeclaredSchedules:
         self._cluster: object = None
 
     def decorator[S: ScheduledFunction](
-        self, name: str, fields: Mapping[str, Any], body: Any, dedup_until: DedupUntil | None
+        self, name: str, fields: Mapping[str, Any], body: Any, dedup_until: DedupUntil | None, group: str | None
     ) -> Callable[[S], S]:
         """Validate the arguments of `Worker.schedule`, and return its decorator."""
         if callable(name):
@@ -71,9 +71,12 @@ class DeclaredSchedules:
         _check_fields(fields)
         if dedup_until not in (None, "done", "leased"):
             raise ValueError(f'dedup_until must be "done" or "leased", not {dedup_until!r}')
+        if group is not None and not (isinstance(group, str) and 0 < len(group.encode()) <= ID_BYTES_MAX):
+            raise ValueError(f"group must be text of 1 to {ID_BYTES_MAX} bytes, not {group!r}")
+        of_group = {} if group is None else {"group": group}
 
         def declare(function: S) -> S:
-            queue, build_message = self._messages_of(function, body)
+            queue, build_message = self._messages_of(function, body, of_group)
             earlier = self._declarations.get(name)
             if earlier is not None and not _is_redefined_in_notebook(earlier.function, function):
                 raise ValueError(f"the worker already declares the schedule {name}: choose another name")
@@ -85,15 +88,17 @@ class DeclaredSchedules:
 
         return declare
 
-    def _messages_of(self, function: Any, body: Any) -> tuple[str, Callable[..., NextMessage]]:
+    def _messages_of(
+        self, function: Any, body: Any, options: Mapping[str, Any]
+    ) -> tuple[str, Callable[..., NextMessage]]:
         """Return the queue of a task or a handler, and a function that builds its message from further options."""
         if isinstance(function, TaskFunction) and definition_of(function).client is self._worker_client:
             arguments = {} if body is msgspec.UNSET else body
-            return function.queue, partial(definition_of(function).message_of_schedule, arguments)
+            return function.queue, partial(definition_of(function).message_of_schedule, arguments, **options)
 
         target = target_of(function)
         if target is not None and target.recipient is self._worker_client:
-            return target.queue, partial(target.message, target.message(body).body)
+            return target.queue, partial(target.message, target.message(body, **options).body, **options)
         raise TypeError(
             f"{name_of(function)} is no handler of one queue of this worker: write @worker.schedule directly above "
             "its @worker.task, or its innermost @worker.handler"

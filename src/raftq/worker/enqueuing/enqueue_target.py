@@ -20,6 +20,7 @@ from raftq.worker.arguments.kind_routing import with_kind
 from raftq.worker.arguments.parameters import RESULT_MARK, BodyConverter, Parameters
 from raftq.worker.enqueuing.submission import Submission
 from raftq.worker.handler_function import BulkOptions, EnqueueManyOptions, NextOptions, Options
+from raftq.worker.options import HandlerOptions
 
 _ONE_BODY = "put all values into one body, such as a dataclass"
 #: A copy would hide a message that is passed as a body from the check of `NewMessage`.
@@ -41,6 +42,7 @@ _OPTION_HINTS = {
 class TargetHandler(Protocol):
     #: False while reading `parameters` may run a lazy import.
     is_resolved: bool
+    declared_options: HandlerOptions
 
     @property
     def parameters(self) -> Parameters: ...
@@ -71,6 +73,10 @@ class EnqueueTarget:
     def takes_delivery(self) -> bool:
         """False if the function cannot see how the wait for a signal has ended."""
         return self.handler is None or self.handler.parameters.takes_delivery
+
+    @cached_property
+    def needs_groups(self) -> bool:
+        return self.handler is not None and self.handler.declared_options.needs_groups
 
     def submission(self, bodies: tuple[Any, ...], options: dict[str, Any]) -> Submission:
         """Build the message for the arguments of `enqueue`.
@@ -106,6 +112,8 @@ class EnqueueTarget:
         message = _with_options(body, options)
         if (copied_body := copy_of_body(message.body)) is not message.body:
             message = with_fields(message, body=copied_body)
+        if self.needs_groups:
+            self._refuse_disorder(message)
         return message
 
     def message(self, /, *bodies: Any, **options: Any) -> NextMessage:
@@ -126,7 +134,16 @@ class EnqueueTarget:
         return self._next_message(takes_result=True, **options)
 
     def _next_message(self, attributes: Mapping[str, Attribute] | None = None, **fields: Any) -> NextMessage:
-        return NextMessage(queue=self.queue, attributes=self._attributes(attributes), **fields)
+        message = NextMessage(queue=self.queue, attributes=self._attributes(attributes), **fields)
+        if self.needs_groups:
+            self._refuse_disorder(message)
+        return message
+
+    def _refuse_disorder(self, message: NextMessage) -> None:
+        from raftq.worker.enqueuing.grouped_calls import refuse_disorder  # few programs need it
+
+        assert self.handler is not None
+        refuse_disorder(self.name, message, self.handler.declared_options, "pass group=")
 
     def _attributes(self, attributes: Mapping[str, Attribute] | None) -> dict[str, Attribute]:
         return addressed(with_kind(attributes, self.kind(), self.queue), self.recipient)

@@ -42,7 +42,6 @@ _FOREIGN = {
     "run_after": "write using(eta=)",
     "headers": "write using(attributes=)",
     "acks_late": "leave it out, since a job is always acked after its work",
-    "rate_limit": "give the task its own queue, and set the rate_limit of that queue",
     "base": "put a decorator below @worker.task, or use @worker.middleware",
     "enqueue_on_commit": "name the worker in Django's setting RAFTQ_WORKER",
     "backend": "the task's Worker names the cluster",
@@ -52,6 +51,8 @@ _FOREIGN = {
 def refuse_in_decorator(unknown: Iterable[str]) -> None:
     for option in unknown:
         advice = f"write task.using({option}=) for each call" if option in _OF_CALLS else "see help(Worker.task)"
+        if option == "group":
+            advice = 'write group_by="PARAMETER", or task.using(group=) for each call'
         raise TypeError(f"@worker.task has no option {option}: {_FOREIGN.get(option, advice)}")
 
 
@@ -68,7 +69,8 @@ def advice_for_keywords(task: str, keywords: Collection[str]) -> str:
 def merged_options(task: str, earlier: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
     """Return a message's options after these changes, of which None removes one. Raises TypeError or ValueError."""
     for option in sorted(changes.keys() - _OF_CALLS):
-        advice = "set it in @worker.task" if option in HandlerOptions._fields else f"it takes {', '.join(_OF_CALLS)}"
+        is_of_decorator = option in (*HandlerOptions._fields, "group_by")
+        advice = "set it in @worker.task" if is_of_decorator else f"it takes {', '.join(_OF_CALLS)}"
         raise TypeError(f"{task}.using() has no option {option}: {_FOREIGN.get(option, advice)}")
 
     given = {option: value for option, value in changes.items() if value is not None}
@@ -81,6 +83,11 @@ def merged_options(task: str, earlier: Mapping[str, Any], changes: Mapping[str, 
     alternatives = {"eta", "delay_seconds"}
     replaced = changes.keys() | alternatives if given.keys() & alternatives else changes.keys()
     return {option: value for option, value in earlier.items() if option not in replaced} | given
+
+
+def group_of(task: str, parameter: str, argument: Any) -> str:
+    """Return the group for the argument of the parameter that `group_by` names. Raises TypeError or ValueError."""
+    return _key(f"{task}(): the argument {parameter!r} is the job's group, and", argument, "")
 
 
 def refuse_early_expiry(options: Mapping[str, Any]) -> None:

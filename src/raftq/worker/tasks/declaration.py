@@ -1,14 +1,16 @@
 """Turns the arguments of `Worker.task` into the task's name, and into one handler for each of its queues."""
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from raftq.client.validation import queue_name
 from raftq.worker.arguments.annotations import globals_of
 from raftq.worker.enqueuing.django_outbox import django_settings
-from raftq.worker.options import HandlerOptions
+from raftq.worker.enqueuing.grouped_calls import describe_reordering
+from raftq.worker.enqueuing.worker_client import WorkerClient
+from raftq.worker.options import QUEUE_SETTINGS, HandlerOptions
 from raftq.worker.tasks.handler import TaskHandler
 from raftq.worker.tasks.signature import TaskSignature
 
@@ -16,7 +18,8 @@ from raftq.worker.tasks.signature import TaskSignature
 RETRIES = 10
 #: The options that decide how a worker consumes a queue, with their defaults.
 _OF_QUEUES = {
-    name: HandlerOptions._field_defaults[name] for name in ("concurrency", "prefetch", "lease_seconds", "process")
+    name: HandlerOptions._field_defaults[name]
+    for name in ("concurrency", "prefetch", "lease_seconds", "process", *QUEUE_SETTINGS)
 }
 _NAME = re.compile(r"[\w.-]{1,200}")
 
@@ -61,6 +64,30 @@ def refuse_empty_values(dead_letter_queue: str | None, result_seconds: float | N
         raise ValueError("a task always has a dead-letter queue: give dead_letter_queue a name, or leave it out")
     if result_seconds is not None and result_seconds < 1:
         raise ValueError("result_seconds must be at least 1: to keep no results, leave it out")
+
+
+def refuse_reordering(options: HandlerOptions, defaults: Mapping[str, Any]) -> None:
+    """Raises ValueError if each call would be refused. defaults: the options of each message."""
+    for option in ("priority", "delay_seconds"):
+        if options.strict_order and defaults.get(option):
+            raise ValueError(describe_reordering("the task", option))
+
+
+def check_group_by(parameter: str, signature: TaskSignature, client: WorkerClient) -> None:
+    """Raises TypeError or ValueError."""
+    names = signature.single_parameters()
+    if parameter not in names:
+        has = f"it has {', '.join(names)}" if names else "it has none"
+        raise TypeError(f"group_by takes the name of one parameter of {signature.name}, not {parameter!r}: {has}")
+    refuse_revealed_group(parameter, client)
+
+
+def refuse_revealed_group(parameter: str, client: WorkerClient) -> None:
+    if client.codec is not None:
+        raise ValueError(
+            f"the worker has a codec, but groups are not encrypted, so group_by would reveal {parameter!r}: pass a "
+            "group that may be read with using(group=...)"
+        )
 
 
 def options_by_queue(

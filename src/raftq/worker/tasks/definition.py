@@ -9,11 +9,15 @@ from raftq.client.encoding.recipients import addressed
 from raftq.client.models import NextMessage, as_copied
 from raftq.requests import EXTERNAL_ID
 from raftq.worker.arguments.kind_routing import with_kind
+from raftq.worker.enqueuing.grouped_calls import refuse_disorder
 from raftq.worker.enqueuing.submission import Submission
 from raftq.worker.enqueuing.worker_client import ResultReader, WorkerClient
-from raftq.worker.tasks.call_options import merged_options, refuse_early_expiry
+from raftq.worker.tasks.call_options import group_of, merged_options, refuse_early_expiry
+from raftq.worker.tasks.declaration import refuse_revealed_group
 from raftq.worker.tasks.handler import CALL_MARKS, CONVERTED, KEEPS_RESULT, RESULT_PARAMETER, TaskHandler
-from raftq.worker.tasks.signature import EncodedCall, Misfit, TaskSignature
+from raftq.worker.tasks.signature import Misfit, TaskSignature
+
+_GROUP_ADVICE = 'write @worker.task(group_by="PARAMETER"), or pass group= to using() or to @worker.schedule'
 
 
 class TaskDefinition(NamedTuple):
@@ -24,6 +28,10 @@ class TaskDefinition(NamedTuple):
     client: WorkerClient
     #: The options of the decorator that belong to each message, such as `priority`.
     defaults: Mapping[str, Any]
+    #: The parameter whose argument is the group of a call.
+    group_by: str | None
+    #: Whether the task declares an order or a limit.
+    has_queue_settings: bool
 
     def add_result_readers(self) -> None:
         """Let the worker convert the result of a chain that ends with this task."""
@@ -56,10 +64,15 @@ class TaskDefinition(NamedTuple):
     def message(self, options: Mapping[str, Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NextMessage:
         if "dedup_until" in options and "dedup_id" not in options:
             raise ValueError(f"dedup_until needs a key: write {self.name}.using(dedup_id=..., dedup_until=...)")
-        return self._build_call(options, self.signature.encode(args, kwargs))
+        return self._build_call(options, args, kwargs)
 
     def message_with_result(self, options: Mapping[str, Any]) -> NextMessage:
         parameter = self.signature.result_parameter()
+        if self.group_by is not None and "group" not in options:
+            raise ValueError(
+                f"with_result() has no argument {self.group_by!r} from which to take the group: write "
+                f"{self.name}.using(group=...).with_result()"
+            )
         if options.get("when") in ("failed", "always"):
             try:
                 self.signature.decode({parameter: None})
@@ -79,9 +92,15 @@ class TaskDefinition(NamedTuple):
             raise ValueError(
                 'the job of a schedule cannot expire: to keep ticks from piling up, use dedup_until="leased"'
             )
-        return self._build_call({**self.defaults, **of_schedule}, self.signature.encode((), arguments))
+        return self._build_call({**self.defaults, **of_schedule}, (), arguments)
 
-    def _build_call(self, options: Mapping[str, Any], call: EncodedCall) -> NextMessage:
+    def _build_call(self, options: Mapping[str, Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NextMessage:
+        call = self.signature.encode(args, kwargs)
+        if self.group_by is not None and "group" not in options:
+            refuse_revealed_group(self.group_by, self.client)  # the worker may have got another client since
+            argument = self.signature.argument(self.group_by, args, kwargs)
+            options = {**options, "group": group_of(self.name, self.group_by, argument)}
+
         marks = {CONVERTED: " ".join(sorted(call.converted))} if call.converted else {}
         return self._build(options, marks, body=as_copied(call.body))
 
@@ -104,4 +123,18 @@ class TaskDefinition(NamedTuple):
         fields = {**options, **fields, "queue": queue, "attributes": addressed(attributes, self.client)}
         fields.pop("outbox", None)
         fields.pop("external_id", None)
-        return NextMessage(**fields)
+        message = NextMessage(**fields)
+        if self.has_queue_settings:
+            self._refuse_escape(message)
+        return message
+
+    def _refuse_escape(self, message: NextMessage) -> None:
+        """Raises ValueError if the settings that the task declares would not apply to this job."""
+        options = self.handlers[message.queue].declared_options
+        if not options.queue_settings():
+            raise ValueError(
+                f"{message.queue} is the shared queue, where the order and the limits of {self.name} do not apply: "
+                f"send new jobs to {self.queue_of({})}"
+            )
+        if options.needs_groups:
+            refuse_disorder(self.name, message, options, _GROUP_ADVICE)

@@ -61,10 +61,10 @@ class TaskHandler(Handler):
         self._signature.run_lazy_imports()
         super().resolve()
 
-    async def options(self, delivery: Delivery, context: HandlerContext, /) -> tuple[Retries, WorkSpec]:
+    async def options(self, delivery: Delivery, _context: HandlerContext, /) -> tuple[Retries, WorkSpec]:
         if delivery.group is not None and not self._has_checked_groups:
             self._has_checked_groups = True
-            idle_groups.warn_unless_used(context.client, delivery.queue, self.settings.latest)
+            idle_groups.warn_unless_used(delivery.queue, self.settings.latest)
         return self.retries, self._own_work
 
     def replaces(self, other: Handler) -> bool:

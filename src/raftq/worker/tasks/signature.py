@@ -176,6 +176,14 @@ class TaskSignature:
     def _parameter_for(self, key: str) -> str | None:
         return key if key in self._named else self._var_kwargs
 
+    def single_parameters(self) -> list[str]:
+        """Return the names of all parameters but `*args` and `**kwargs`."""
+        return [key for key in self._named if key != self._var_args]
+
+    def argument(self, key: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
+        """Return what one of the `single_parameters` gets in a call that `encode` has accepted."""
+        return self._signature.bind(*args, **kwargs).arguments.get(key, self._named[key].default)
+
     def encode(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> EncodedCall:
         """Raises TypeError."""
         try:
