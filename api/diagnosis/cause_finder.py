@@ -17,6 +17,7 @@ from raftq.api.diagnosis import (
     batch_rules,
     bootstrap_rules,
     certificate_rules,
+    declaration_rules,
     discard_rules,
     full_dead_letter_rules,
     node_rules,
@@ -50,6 +51,7 @@ from raftq.api.trackers.consumer_records import ConsumerTracker
 from raftq.api.trackers.lease_sampler import LeaseSampler
 from raftq.api.trackers.member_reports import MemberReports
 from raftq.api.trackers.producer_records import ProducerTracker
+from raftq.api.trackers.waiting_workers import Wait
 from raftq.queues.active_leases import ActiveLease
 from raftq.queues.features.batches.part_reads import PendingPart
 from raftq.queues.features.quarantine.quarantines import HOLDING_SUFFIX
@@ -159,6 +161,7 @@ class CauseFinder:
                     *await self._scan_pages(self._schedule_page),
                     *self._batch_findings,
                 ]
+                self._findings = await self._with_waiting_workers(self._findings, self._members.waiting_workers.all())
                 view = self._node.replica.stale()
                 now_ms = self._node.replica.wall_ms()
                 self._findings += [*self._find_for_nodes(), *self._find_missed_backups()]
@@ -192,7 +195,20 @@ class CauseFinder:
             *(finding for finding in await self._producers.find() if finding.key in names),
         ]
         outcomes = await self._outcomes.find_for_queues(names)
-        return [*findings, *outcomes, *await self._evaluate(states, outcomes, detailed=True)]
+        findings += [*outcomes, *await self._evaluate(states, outcomes, detailed=True)]
+        waits = map(self._members.waiting_workers.of_queue, dict.fromkeys([*keys, *names]))
+        return await self._with_waiting_workers(findings, list(filter(None, waits)))
+
+    async def _with_waiting_workers(self, findings: list[Finding], waits: Sequence[Sequence[Wait]]) -> list[Finding]:
+        """waits: the waiting workers of each queue that has any."""
+        if not waits:
+            return findings
+
+        replica = self._node.replica
+        waiting = await self._scanner.map_in_steps(
+            waits, lambda chunk: [declaration_rules.find(replica.stale(), each, replica.wall_ms()) for each in chunk]
+        )
+        return declaration_rules.replace_missing_consumers(replica.stale(), findings, waiting)
 
     async def _find_full_dead_letters(self) -> list[Finding]:
         keys = [key for key in self._queues if full_dead_letter_rules.SUFFIX in key]

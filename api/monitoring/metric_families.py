@@ -14,6 +14,8 @@ from prometheus_client.exposition import generate_latest
 from prometheus_client.registry import Collector
 
 from raftq.api.diagnosis.cause_types import TEMPLATES, CauseType, Level
+from raftq.api.diagnosis.muting import muted_types
+from raftq.api.http import identifiers
 from raftq.api.request.shared_state import SharedState
 from raftq.api.routes.stats import age_seconds
 from raftq.queues.commands import Ack, Enqueue, LeaseBy
@@ -397,6 +399,19 @@ def _quarantines(scrape: Scrape) -> Iterator[Sample]:
                 yield (info.kind, info.namespace or "", info.name, str(info.entry), info.error), 1
 
 
+def _waiting_workers(scrape: Scrape) -> Iterator[Sample]:
+    if scrape.sums is None:
+        return
+
+    replica = scrape.shared.node.replica
+    view = replica.stale()
+    for wait in scrape.shared.members.waiting_workers.summary():
+        namespace, name = identifiers.split_key(wait.queue)
+        is_listed = view.settings(wait.queue) is not None and "waiting-worker" not in muted_types(view, wait.queue)
+        if is_listed and scrape.may_name(namespace):
+            yield (namespace, name, " ".join(wait.missing), wait.reason), (replica.wall_ms() - wait.since_ms) / 1000
+
+
 def _signal_stores(scrape: Scrape) -> Iterator[Sample]:
     if scrape.sums is None:
         return
@@ -434,6 +449,14 @@ FAMILIES = (
         "raftq). The labels `entry` and `error` show the log entry that failed, and its exception.",
         _quarantines,
         ("kind", "owner_namespace", "name", "entry", "error"),
+    ),
+    Family(
+        "raftq_worker_waiting_seconds",
+        "gauge",
+        "For each queue that lacks a setting which a worker declares: how long its workers have waited, without taking "
+        "jobs. `missing` lists the settings. `obstacle` is `forbidden`, `leased`, `old_nodes` or `conflict`.",
+        _waiting_workers,
+        ("owner_namespace", "name", "missing", "obstacle"),
     ),
 )
 

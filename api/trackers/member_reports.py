@@ -1,7 +1,8 @@
 """Collects what only each member knows about itself: its certificates, and the other clusters that it has met.
 
 The leader polls all members in the background, so `raftq why` never waits for a distant standby. The other nodes poll
-only the leader, from which they learn of the cluster's recoveries, and that a recovery has stopped the cluster.
+only the leader, from which they learn of the cluster's recoveries, that a recovery has stopped the cluster, and which
+workers wait for a setting.
 """
 
 import asyncio
@@ -15,6 +16,7 @@ from msgspec.structs import replace
 
 from raftq.api.interfaces import Node
 from raftq.api.trackers.expiring_tokens import ExpiringTokens
+from raftq.api.trackers.waiting_workers import Wait, WaitingWorkers
 from raftq.replication.network.wire import Recovery
 from raftq.replication.replica import CommitWait, ReplicaError
 
@@ -62,6 +64,8 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
     bootstraps_alone: bool = False
     #: See `Status.slow_commit`. This is how a new leader learns of the slow commits of the previous one.
     slow_commit: CommitWait | None = None
+    #: Only from the leader: see `WaitingWorkers.summary`.
+    waiting_workers: Sequence[Wait] = ()
 
 
 class MemberReports:
@@ -76,12 +80,17 @@ class MemberReports:
         self._reports: dict[str, tuple[MemberReport, float]] = {}
         self._is_due = asyncio.Event()
         self.expiring_tokens = ExpiringTokens()
+        self.waiting_workers = WaitingWorkers(lambda: node.replica.wall_ms())
 
     def full_own_report(self) -> MemberReport:
         """Return this node's report, with the fields that the API and the replica know."""
         replica = self._node.replica
         tokens = self.expiring_tokens.in_use(replica.wall_ms())
         return replace(self.own(), expiring_tokens=tokens, slow_commit=replica.status().slow_commit)
+
+    def report_for_peer(self) -> MemberReport:
+        waits = self.waiting_workers.summary() if self._node.leads() else ()
+        return replace(self.full_own_report(), waiting_workers=waits)
 
     @property
     def recoveries(self) -> Sequence[Recovery]:
@@ -128,4 +137,6 @@ class MemberReports:
             return
         report = msgspec.msgpack.decode(data, type=MemberReport)
         self._reports[node] = report, monotonic()
+        if node == self._node.replica.status().leader:
+            self.waiting_workers.copy_from_leader(report.waiting_workers)
         self.on_report(report)

@@ -22,8 +22,8 @@ OF_PEERS = {
     "raftq_raft_peer_reachable",
     "raftq_standby_lag_seconds",
 }
-#: Metrics that are absent until there is a quarantine, a lease or an ack.
-OF_EVENTS = {"raftq_quarantined", "raftq_signal_store_ratio"} | {
+#: Metrics that are absent until there is a quarantine, a waiting worker, a lease or an ack.
+OF_EVENTS = {"raftq_quarantined", "raftq_worker_waiting_seconds", "raftq_signal_store_ratio"} | {
     f"raftq_queue_{of}_{p}_seconds" for of in ("wait", "run") for p in ("p50", "p99")
 }
 

@@ -236,6 +236,27 @@ tests:
                 `raftq queues resume QUEUE --group GROUP --skip-failed`.
       - {eval_time: 7m, alertname: RaftqGroupStopped, exp_alerts: []}
 
+  - name: A worker waits for a setting
+    interval: 1m
+    input_series:
+      - series: 'raftq_worker_waiting_seconds{job="raftq", instance="n1", owner_namespace="shop", name="ledger", missing="strict_order", obstacle="leased"}'
+        values: "0+60x3 stale"
+      - series: 'raftq_worker_waiting_seconds{job="raftq", instance="n2", owner_namespace="shop", name="ledger", missing="strict_order", obstacle="leased"}'
+        values: "0+60x6 stale"
+      - {series: 'raftq_causes{job="raftq", instance="n2", type="waiting-worker", level="stuck"}', values: "1x6 0x3"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: RaftqWorkerWaits, exp_alerts: []}
+      - {eval_time: 5m, alertname: RaftqStuck, exp_alerts: []}
+      - eval_time: 5m
+        alertname: RaftqWorkerWaits
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftq, owner_namespace: shop, name: ledger, missing: strict_order, obstacle: leased}
+            exp_annotations:
+              runbook_url: docs/runbooks.md#raftqworkerwaits
+              summary: A worker takes no jobs of the queue ledger, which lacks strict_order.
+              description: Other workers still hold jobs of the queue. `raftq why ledger --namespace shop` prints the command that helps.
+      - {eval_time: 8m, alertname: RaftqWorkerWaits, exp_alerts: []}
+
   - name: A queue is quarantined for five minutes
     interval: 1m
     input_series:

@@ -61,6 +61,7 @@ def test_each_alert_has_a_test() -> None:
 _OWN_METRICS = {
     "halted": {"raftq_halted": 1},
     "quarantined": {"raftq_quarantined": 1},
+    "waiting-worker": {"raftq_worker_waiting_seconds": 300},
     "differing-nodes": {"raftq_verification_failed": 1},
     "disk": {"raftq_disk_free_bytes": 9, "raftq_disk_reserve_bytes": 10, "raftq_disk_size_bytes": 1000},
 }

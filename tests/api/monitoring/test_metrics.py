@@ -12,6 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from raftq.api.monitoring import metric_families, metrics
 from raftq.api.trackers import oldest_message
+from raftq.api.trackers.waiting_workers import Wait
 from raftq.node.metrics import METRICS
 from raftq.queues import commands
 from raftq.queues.commands import Enqueue, EnqueuePart
@@ -284,6 +285,9 @@ async def test_alerts_use_existing_metrics(client: Client, rule: dict[str, Any])
     client.replica.members = [standby()]
     await client.enqueue("a")
     client.replica.apply(Void(1, "topic default/news", "KeyError", ""))
+    client.node.api.shared.members.waiting_workers.record(
+        Wait(queue="default/jobs", worker="w", declared={}, missing=[], reason="leased", detail="", needs_person=False)
+    )
     named = re.findall(r'(raftq_\w+){job="([\w-]+)"', rule["expr"])
     assert len(named) == len(re.findall(r"raftq_\w+", rule["expr"]))
     for name, job in named:
