@@ -285,9 +285,9 @@ async def test_alerts_use_existing_metrics(client: Client, rule: dict[str, Any])
     client.replica.members = [standby()]
     await client.enqueue("a")
     client.replica.apply(Void(1, "topic default/news", "KeyError", ""))
-    client.node.api.shared.members.waiting_workers.record(
-        Wait(queue="default/jobs", worker="w", declared={}, missing=[], reason="leased", detail="", needs_person=False)
-    )
+    obstacle: dict[str, Any] = {"reason": "old_nodes", "detail": "", "needs_person": False}
+    wait = Wait(queue="default/jobs", worker="w", declared={"fair": True}, missing=["fair"], **obstacle)
+    client.node.api.shared.members.waiting_workers.record(wait)
     named = re.findall(r'(raftq_\w+){job="([\w-]+)"', rule["expr"])
     assert len(named) == len(re.findall(r"raftq_\w+", rule["expr"]))
     for name, job in named:
