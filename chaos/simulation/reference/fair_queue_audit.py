@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable
 
 from raftq.queues import keys
-from raftq.queues.features.groups import fair_rotation
+from raftq.queues.features.groups import adoption, fair_rotation
 from raftq.queues.features.groups.fair_queues import MAIN_LIST_MAX, MIGRATION
 from raftq.queues.features.groups.fair_rotation import ROTATION, TURNS, decode_turns
 from raftq.queues.features.groups.fair_schedule import FAIR_SCHEDULE, decode_schedule
@@ -76,7 +76,7 @@ def check(
         key: fair_rotation.turns_key(queue.number, group) for key, group in of_queue(ROTATION).items()
     } != rotation_keys:
         raise_invariant_broken(f"ring of {queue.key}, for the turns {turns}")
-    in_main_list = sum(head.unread + head.returned for head in queue.heads)
+    in_main_list = 0 if adoption.is_running(queue) else sum(head.unread + head.returned for head in queue.heads)
     main_list_max = MAIN_LIST_MAX if queue.settings.max_leased_per_group is None else 0
     if of_queue(SUBQUEUE) != subqueues or (is_fair and in_main_list > main_list_max) > bool(of_queue(MIGRATION)):
         raise_invariant_broken(f"subqueues of {queue.key}, or no migration empties its main list")

@@ -40,6 +40,7 @@ from raftq.queues.features.copies import (
     Origin,
     Original,
 )
+from raftq.queues.features.declared_settings import DeclareSettings
 from raftq.queues.features.expiry_reasons import ExtendWithReason
 from raftq.queues.features.groups.fair_queues import NackToTail
 from raftq.queues.features.groups.fifo_redelivery import LeaseGroups, LeaseGroupsBy

@@ -261,6 +261,9 @@ class Feature:
         `queue` is None for a new queue.
         """
 
+    def before_adoption(self, queue: QueueRecord) -> None:
+        """Called when a queue with messages has got its first `max_leased_per_group`, before they join their groups."""
+
     def on_define(self, meta: Meta, queue: QueueRecord, before: QueueSettings, queue_count: int) -> bool:
         """Called after the queue got new settings. Return True to wake long polls for all ready messages of the queue.
 

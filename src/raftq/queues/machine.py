@@ -17,6 +17,7 @@ from raftq.queues.features.archive_options import ArchiveOptions
 from raftq.queues.features.attempts import CheckAttempts, Revocations
 from raftq.queues.features.batches.batches import Batches
 from raftq.queues.features.batches.cancelled_parts import CancelledParts
+from raftq.queues.features.declared_settings import DeclaredSettings
 from raftq.queues.features.expiry_reasons import ExpiryReasons
 from raftq.queues.features.groups.fair_queues import FairQueues
 from raftq.queues.features.groups.group_limits import GroupLimits
@@ -62,7 +63,7 @@ FEATURES: Final[tuple[type[Feature], ...]] = (
     *(MessageHistory, Results, CancelledParts, Batches, MessageTtls, UniqueJobs, ReplaceKeys, GroupLimits, RateLimits),
     *(LeaseLimits, FairQueues, ExpiryReasons, SingleStarts, Signals, StrictOrder),
     *(QueueOptions, QueueMetadata, Partitions, Pauses, Topics, Schedules, Tokens, IdSkips),
-    *(ArchiveOptions, WorkerLimits, ImplicitDeadLetters),
+    *(ArchiveOptions, WorkerLimits, DeclaredSettings, ImplicitDeadLetters),
 )
 
 

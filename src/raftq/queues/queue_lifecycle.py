@@ -67,10 +67,7 @@ def define(
     queue = state.queues.get_flushed(command.queue)
     if queue is None and not command.create:
         return unknown_queue(command.queue), []
-    settings = command.settings if queue is None else merged(queue.settings, command)
-    if queue is not None:
-        for feature in state.hooks.features:
-            settings = feature.before_define(queue, settings, command)
+    settings = new_settings(state, queue, command)
     refusal = validate(state, queue, settings, command)
     if refusal is not None:
         return refusal, []
@@ -114,7 +111,18 @@ def validate(state: State, queue: QueueRecord | None, settings: QueueSettings, c
     return None
 
 
-def merged(before: QueueSettings, command: DefineQueue) -> QueueSettings:
+def new_settings(state: State, queue: QueueRecord | None, command: DefineQueue) -> QueueSettings:
+    """Return the settings that the queue has after the command. `queue` is None for a new queue."""
+    if queue is None:
+        return command.settings
+
+    settings = _merged(queue.settings, command)
+    for feature in state.hooks.features:
+        settings = feature.before_define(queue, settings, command)
+    return settings
+
+
+def _merged(before: QueueSettings, command: DefineQueue) -> QueueSettings:
     """Return the new settings. With `only`, just the named fields change, so that concurrent changes of different
     fields both take effect.
     """

@@ -44,14 +44,34 @@ class ReadyMessages:
         """Make messages ready at their original position, for example after a lease or a delay."""
         # Each priority needs a read cursor (`Head`) into the table BLOCK. If this priority has none yet, all its
         # earlier messages were delayed, so BLOCK has none of them. Start the cursor at the next message to be enqueued.
-        head = _head(queue, message_range.priority) or _new_head(queue, message_range.priority, queue.next_number)
+        _head(queue, message_range.priority) or _new_head(queue, message_range.priority, queue.next_number)
         queue.ready += message_range.count
         self._ages.add(queue, message_range)
+        self.place(queue, message_range)
+
+    def place(self, queue: QueueRecord, message_range: MessageRange) -> None:
+        """Give messages that already count as ready to the feature that owns them, or else to the table RETURNED."""
+        head = _head(queue, message_range.priority)
+        assert head is not None, message_range
         for feature in self._hooks.by_queue[queue.number]:
             if feature.on_ready(queue, message_range):
                 return
         self._put_returned(queue, message_range)
         head.returned += message_range.count
+
+    def return_next_block(self, queue: QueueRecord, number_end: int) -> bool:
+        """Move the first block of a main list to the table RETURNED. Return False if none has a message before the
+        sequence number `number_end`.
+        """
+        for head in queue.heads:
+            if head.unread and (block := self._block_at_head(queue, head)) and head.number < number_end:
+                message_range = self._remove_from_main_list(queue, head, head.number, block.count)
+                assert message_range is not None, head
+                self._put_returned(queue, message_range)
+                self._ages.add(queue, message_range)
+                head.returned += message_range.count
+                return True
+        return False
 
     def _put_returned(self, queue: QueueRecord, message_range: MessageRange) -> None:
         key = keys.position_key(keys.RETURNED, queue.number, message_range.priority, message_range.first)

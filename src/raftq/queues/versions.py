@@ -307,3 +307,8 @@ PASSED_PART_RESULTS: Final = 26
 
 #: A queue refuses producers while its own `QUEUE.dead` is full. Before, that queue grew without a limit.
 FULL_DEAD_LETTERS: Final = 27
+
+#: A queue with waiting messages can get its first `max_leased_per_group`. Before, it had to be empty.
+ADOPTED_GROUPS: Final = 27
+#: Workers declare the settings that their code needs.
+DECLARED_SETTINGS: Final = 27

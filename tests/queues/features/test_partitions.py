@@ -155,9 +155,10 @@ def test_settings_apply_to_all_partitions(three: Driver) -> None:
     assert {three.info(key).settings for key in PARTITIONS} == {QueueSettings(lease_ms=7)}
     assert three.info().settings == QueueSettings(lease_ms=7)
     assert three.do(DefineQueue(QUEUE, QueueSettings(dead_letter_queue=PARTITIONS[1]))).reason == "invalid"
+    three.lease()
     reply = three.do(DefineQueue(QUEUE, QueueSettings(max_leased_per_group=1)))
     assert (reply.reason, {three.info(key).settings for key in PARTITIONS}) == (
-        "not_empty",
+        "leased",
         {QueueSettings(lease_ms=7)},
     )
 

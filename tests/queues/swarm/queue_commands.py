@@ -159,6 +159,14 @@ def raise_limits(load: Workload, kind: Any) -> Any:
     return kind(any_queue(load), load.pick(0, 2, 21, 22), load.pick(0, 1, 1_000, 100_000))
 
 
+@generates(c.DeclareSettings, weight=6)
+def declare_settings(load: Workload, kind: Any) -> Any:
+    flags = load.pick(False, False, True), load.pick(False, False, True)
+    return kind(
+        any_queue(load), *flags, load.pick(0, 0, 5), load.pick(0, 1, 2), load.pick(0, 0, 3), load.pick(100, 1_000)
+    )
+
+
 @generates(c.LeaseUnfit, weight=6)
 def lease_unfit(load: Workload, kind: Any) -> Any:
     """Offer any delayed messages, some of which have changed since."""

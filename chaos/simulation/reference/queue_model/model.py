@@ -17,6 +17,7 @@ from raftq.chaos.simulation.reference.queue_model.backups import update_backups
 from raftq.chaos.simulation.reference.queue_model.bulk_actions import manage_messages, remove_message
 from raftq.chaos.simulation.reference.queue_model.control_commands import incarnate, skip_ids
 from raftq.chaos.simulation.reference.queue_model.copies import enqueue_copies
+from raftq.chaos.simulation.reference.queue_model.declarations import declare
 from raftq.chaos.simulation.reference.queue_model.enqueue import (
     check_new_messages,
     check_options,
@@ -115,6 +116,7 @@ class Model(ModelState):
         """Apply the command like `apply` and return its reply, but do not compute the effects."""
         if self.skip_after is not None and meta.index > self.skip_after:
             skip_ids(self, meta)
+        self.lease_ms = meta.lease_ms
         for queue in self.queues.values():
             queue.now_ms = meta.wall_ms
             queue.retention_restarted_ms = self.retention_restarted_ms
@@ -282,6 +284,8 @@ class Model(ModelState):
                 return pause_by_operator(self, meta, command)
             case commands.DefineQueueWithOptions():
                 return define_with_options(self, meta, command)
+            case commands.DeclareSettings():
+                return declare(self, meta, command)
             case commands.RaiseLimits():
                 return raise_limits(self, meta, command)
         partitioned = self.partitioned.get(command.queue)

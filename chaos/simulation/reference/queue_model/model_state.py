@@ -64,6 +64,8 @@ class ModelState(ABC):
         self.last_queue = self.last_lease = self.incarnation = 0
         self.retention_restarted_ms: int | None = None
         self.version = 1
+        #: The lease time of the current command.
+        self.lease_ms = 0
         #: The queue number whose timers have the next turn, or None if the last `Expire` left no due timer behind.
         self.next_timer_turn: int | None = None
         #: `first_number` is the sequence number of a new queue's first message. `skip_after` is the log index of a

@@ -14,10 +14,10 @@ from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import (
     create_queue,
     delete_queue,
     end_subscriptions,
+    group_limit_refusal,
     has_invalid_group_limit,
     new_settings,
     purge_queue,
-    toggles_group_limit,
 )
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID
 from raftq.chaos.simulation.reference.queue_model.transactions import enqueue_partitioned, partition_key
@@ -98,13 +98,15 @@ def _define_partitions(
 ) -> Reply:
     if command.partitions not in (None, len(partitions)):
         return Refused("partitions_fixed")
-    settings = new_settings(command, partitions[0])
+    settings = new_settings(model, command, partitions[0])
     if settings.dead_letter_queue in [command.queue, *partitioned.keys] or has_invalid_group_limit(settings):
         return INVALID
-    if strict_order.conflicts(partitioned.options, settings) and not toggles_group_limit(partitions[0], settings):
+    refusals = [group_limit_refusal(model, queue, settings) for queue in partitions]
+    if strict_order.conflicts(partitioned.options, settings) and refusals[0] is None:
         return INVALID
-    if any(toggles_group_limit(queue, settings) for queue in partitions):
-        return Refused("not_empty")
+    for refusal in refusals:
+        if refusal is not None:
+            return refusal
     for queue in partitions:
         apply_settings(queue, settings, command)
     update_inheritances(model, partitions[0])

@@ -5,13 +5,14 @@ The state machine implements this in `queues/queue_lifecycle.py` and `queues/fea
 
 import msgspec
 
+from raftq.chaos.simulation.reference.queue_model.declarations import held_group_limit
 from raftq.chaos.simulation.reference.queue_model.implicit_dead_letters import update_inheritances
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
 from raftq.chaos.simulation.reference.queue_state import Queue
-from raftq.queues import commands, replies
+from raftq.queues import commands, replies, versions
 from raftq.queues.commands import DefineQueue, QueueSettings
-from raftq.queues.replies import Reply
+from raftq.queues.replies import Refused, Reply
 from raftq.replication.state_machine import Meta
 
 
@@ -72,8 +73,15 @@ def _forget_outcomes(model: ModelState, number: int) -> None:
             message.original_id = None
 
 
-def new_settings(command: DefineQueue, queue: Queue | None) -> QueueSettings:
+def new_settings(model: ModelState, command: DefineQueue, queue: Queue | None) -> QueueSettings:
     """Return the settings that the queue will have after the command."""
+    settings = _requested_settings(command, queue)
+    if settings.max_leased_per_group is not None:
+        return settings
+    return msgspec.structs.replace(settings, max_leased_per_group=held_group_limit(model, command.queue))
+
+
+def _requested_settings(command: DefineQueue, queue: Queue | None) -> QueueSettings:
     if queue is not None and queue.pause is not None and command.only is None:
         return msgspec.structs.replace(command.settings, paused=True)
     if queue is None or command.only is None:
@@ -86,10 +94,14 @@ def has_invalid_group_limit(settings: QueueSettings) -> bool:
     return settings.max_leased_per_group not in (None, *range(1, 1_001))
 
 
-def toggles_group_limit(queue: Queue, settings: QueueSettings) -> bool:
-    """Return whether the new settings would turn `max_leased_per_group` on or off for a queue that has messages."""
-    limited = queue.settings.max_leased_per_group is None, settings.max_leased_per_group is None
-    return limited[0] != limited[1] and bool(queue.messages)
+def group_limit_refusal(model: ModelState, queue: Queue, settings: QueueSettings) -> Refused | None:
+    """Return a refusal if the queue's messages keep the new settings from turning `max_leased_per_group` on or off."""
+    limit = settings.max_leased_per_group
+    if not queue.messages or (queue.settings.max_leased_per_group is None) == (limit is None):
+        return None
+    if limit is None or model.version < versions.ADOPTED_GROUPS:
+        return Refused("not_empty")
+    return Refused("leased") if any(message.state == "leased" for message in queue.messages) else None
 
 
 def apply_settings(queue: Queue, settings: QueueSettings, command: DefineQueue) -> None:

@@ -9,15 +9,16 @@ from typing import Any
 import msgspec
 
 from raftq.chaos.simulation.reference.queue_model import strict_order
+from raftq.chaos.simulation.reference.queue_model.declarations import with_held_options
 from raftq.chaos.simulation.reference.queue_model.implicit_dead_letters import update_inheritances
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.partitions import create_partitions
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import (
     apply_settings,
     create_queue,
+    group_limit_refusal,
     has_invalid_group_limit,
     new_settings,
-    toggles_group_limit,
 )
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY, UNKNOWN_QUEUE
 from raftq.chaos.simulation.reference.queue_model.worker_limits import take_from_workers
@@ -34,14 +35,14 @@ def define_queue(model: ModelState, meta: Meta, command: DefineQueue, queue: Que
         return UNKNOWN_QUEUE
     if command.partitions is not None:
         return create_partitions(model, meta, command, command.partitions)
-    settings = new_settings(command, queue)
+    settings = new_settings(model, command, queue)
     if settings.dead_letter_queue == command.queue or has_invalid_group_limit(settings):
         return INVALID
     if queue is None:
         queue = create_queue(model, meta, command.queue, settings)
         return QueueDefined(queue.number, created=True, settings=settings)
-    if toggles_group_limit(queue, settings):
-        return Refused("not_empty")
+    if (refusal := group_limit_refusal(model, queue, settings)) is not None:
+        return refusal
     if settings.max_leased_per_group is None and "group_rate" in queue.options:
         return INVALID
     if strict_order.conflicts(queue.options, settings):
@@ -83,6 +84,9 @@ def define_with_options(model: ModelState, meta: Meta, command: commands.DefineQ
     before = {} if owner is None else owner.options
     changes = {} if owner is not None and command.create and command.only is not None else command.options
     options = {name: value for name, value in sorted((before | changes).items()) if value is not None}
+    if (with_declared := with_held_options(model, command, options)) is None:
+        return INVALID
+    options = with_declared
     for name, value in options.items():
         if name not in OPTIONS:
             return INVALID
@@ -95,14 +99,14 @@ def define_with_options(model: ModelState, meta: Meta, command: commands.DefineQ
             command, settings=msgspec.structs.replace(command.settings, max_leased_per_group=1)
         )
     first_queue = model.queues.get(model.partitioned[key].keys[0] if key in model.partitioned else key)
-    if strict_order.conflicts(options, new_settings(command, first_queue)):
+    if strict_order.conflicts(options, new_settings(model, command, first_queue)):
         return INVALID
     if "fair" in options and (command.partitions is not None or key in model.partitioned):
         return INVALID
     if "rate" in options or "group_rate" in options:
         if command.partitions is not None or key in model.partitioned:
             return INVALID
-        if "group_rate" in options and new_settings(command, model.queues.get(key)).max_leased_per_group is None:
+        if "group_rate" in options and new_settings(model, command, model.queues.get(key)).max_leased_per_group is None:
             return INVALID
     if owner is not None:
         owner.options = options

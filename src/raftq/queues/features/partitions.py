@@ -215,7 +215,7 @@ def _validate_partitions(state: State, per_partition: list[DefineQueue]) -> Refu
     for definition in per_partition:
         queue = state.queues.get_flushed(definition.queue)
         assert queue is not None, definition
-        new_settings = queue_lifecycle.merged(queue.settings, definition)
+        new_settings = queue_lifecycle.new_settings(state, queue, definition)
         refusal = _refuse_own_dead_letter_queue(new_settings.dead_letter_queue, own_keys) or queue_lifecycle.validate(
             state, queue, new_settings, definition
         )

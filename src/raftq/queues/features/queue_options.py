@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from raftq.queues import queue_lifecycle, versions
 from raftq.queues.command_base import TOO_EARLY, Effect, Refused, handles, ready_effects
-from raftq.queues.features import partitions
+from raftq.queues.features import declarations, partitions
 from raftq.queues.features.metadata import (
     DefineQueueWithMetadata,
     NamedValueTable,
@@ -102,6 +102,7 @@ OPTIONS = {
 _UNKNOWN = QueueOption("", 0, -1)
 #: Refusal text for a per-group rate limit on a queue without `max_leased_per_group`.
 GROUP_RATE_NEEDS_GROUPS = "group_rate_limit: needs max_leased_per_group, with which group keys count"
+SHARED_WINDOW = "rate_seconds: group_rate_limit needs the same value as the rate_limit that a worker's code declares"
 #: Refusal texts for the settings that would change the order of a strict group.
 STRICT_NEEDS_LIMIT = "max_leased_per_group: must be 1 in a queue with strict_order"
 STRICT_WITHOUT_DELAY = "delay_seconds: must be 0 in a queue with strict_order"
@@ -205,6 +206,14 @@ def _conflict(options: Mapping[str, int], settings: QueueSettings) -> str | None
     return None
 
 
+def window_conflict(options: Mapping[str, int], declared: Mapping[str, int]) -> Refused | None:
+    """Return a refusal if these declared options would change the window of the queue's rate limit per group."""
+    window_ms = options.get("rate_ms", RATE_MS)
+    if "group_rate" in options and declared.get("rate_ms", window_ms) != window_ms:
+        return Refused("invalid", SHARED_WINDOW)
+    return None
+
+
 def _weight(state: State, command: DefineQueueWithOptions) -> int:
     return 300 if command.options.get("group_rate") else queue_lifecycle.weight(state, command)
 
@@ -217,6 +226,11 @@ def define_with_options(
     table = state.component(QueueOptions)
     keeps = command.create and command.only is not None and exists(state, key)
     options = apply_changes(dict(table.get(key)), {} if keeps else command.options)
+    fallbacks = declarations.fallback_options(state, key, options, command.options)
+    if refusal := window_conflict(options, fallbacks):
+        return refusal, []
+
+    options = apply_changes(options, dict(fallbacks))
     omits_limit = command.only is None and command.settings.max_leased_per_group is None
     if omits_limit and "strict_order" in options:
         command = replace(command, settings=replace(command.settings, max_leased_per_group=1))
@@ -267,7 +281,7 @@ def _validate(state: State, command: DefineQueueWithOptions, options: dict[str, 
     if "group_rate" not in options and "strict_order" not in options:
         return None
     queue = state.queues.get_flushed(state.first_queue_key(command.queue))
-    new_settings = command.settings if queue is None else queue_lifecycle.merged(queue.settings, command)
+    new_settings = queue_lifecycle.new_settings(state, queue, command)
     conflict = _conflict(options, new_settings)
     return None if conflict is None else Refused("invalid", conflict)
 

@@ -8,6 +8,7 @@ from raftq.queues.features.batches.batch_reads import BatchReads
 from raftq.queues.features.batches.part_reads import PartReads
 from raftq.queues.features.batches.sent_steps import SentReads
 from raftq.queues.features.copies import OriginReads
+from raftq.queues.features.declared_settings import DeclarationReads
 from raftq.queues.features.external_ids import ExternalIdReads
 from raftq.queues.features.groups.group_pauses import GroupPauseReads
 from raftq.queues.features.groups.strict_order import StopReads
@@ -103,6 +104,7 @@ class View(
     TopicReads,
     UnfitReads,
     WorkerLimitReads,
+    DeclarationReads,
     Reads,
 ):
     """Read-only access to the applied state. Call it between log entries, and use its results before the next entry.

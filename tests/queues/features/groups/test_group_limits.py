@@ -286,7 +286,7 @@ def test_without_a_limit_keys_mean_nothing_and_cannot_be_asked_for(driver: Drive
     assert not driver.keys(MEMBER)
 
 
-def test_a_limit_is_added_or_removed_only_while_the_queue_is_empty(one: Driver) -> None:
+def test_a_limit_is_removed_only_from_an_empty_queue_and_not_added_while_jobs_run(one: Driver) -> None:
     put(one, "a1", "a2")
     leased, _ = take(one)
     refused = limited(one, None)
@@ -299,7 +299,7 @@ def test_a_limit_is_added_or_removed_only_while_the_queue_is_empty(one: Driver) 
     limited(one, None)
     put(one, "a1", "a2")
     assert names(one) == ["a1", "a2"]
-    assert limited(one, 1).reason == "not_empty"
+    assert limited(one, 1).reason == "leased"
 
 
 def test_a_higher_limit_applies_at_once(one: Driver) -> None:

@@ -25,6 +25,7 @@ from raftq.queues import keys, message_format, records, versions
 from raftq.queues.command_base import Effect, Refused, handles
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.expiry import QUEUE_TIMER_HANDLERS, TIMER_LOOKUPS, ExpiryStep
+from raftq.queues.features.groups import adoption
 from raftq.queues.features.groups.fair_rotation import Rotation
 from raftq.queues.features.groups.fair_schedule import FAIR_SCHEDULE, FairSchedules, schedule_key
 from raftq.queues.features.groups.fair_subqueues import SUBQUEUE_ENTRY, Subqueues, bits_of, subrange
@@ -97,6 +98,10 @@ class FairQueues(Feature):
         return False
 
     @override
+    def before_adoption(self, queue: QueueRecord) -> None:
+        self._schedules.dissolve(queue)
+
+    @override
     def on_order_change(self, meta: Meta, queue: QueueRecord) -> None:
         """Called when a queue becomes fair or stops being fair.
 
@@ -126,6 +131,10 @@ class FairQueues(Feature):
         command allows.
         """
         step.before_change(queue)
+        if adoption.is_running(queue):  # it must see all messages first
+            step.budget = min(adoption.step(self._state, queue, step.budget), step.budget - 1)
+            return
+
         selection = LeaseSelection(step.budget, min(step.bytes_budget, step.read_budget))
         step.budget -= self._move_to_groups(queue, selection) + 1
         step.read_budget -= sum([message_range.bytes for message_range in selection.ranges])

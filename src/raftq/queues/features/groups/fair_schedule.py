@@ -225,6 +225,18 @@ class FairSchedules:
         scheduled.in_subqueue += len(scheduled.numbers)
         scheduled.numbers = []
 
+    def dissolve(self, queue: QueueRecord) -> None:
+        """Return the scheduled groups to the rotation. A queue with `max_leased_per_group` has no schedules."""
+        for head in queue.heads:
+            if self.get(queue, head.priority) is None:
+                continue
+            schedule = self._get_for_update(queue, head.priority)
+            for group, scheduled in schedule.groups.items():
+                self._spill_group(queue, schedule, group, scheduled)
+                self._rotation.add(queue.number, head.priority, group, scheduled.in_subqueue)
+            schedule.groups = {}
+            schedule.in_rotation = 0
+
     def rebuild(self, queue: QueueRecord, priority: int) -> None:
         """Recount the messages of each group and rebuild the round robin of a priority, after a lease found a group
         with fewer messages than counted.

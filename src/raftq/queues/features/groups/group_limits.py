@@ -23,7 +23,7 @@ from typing import override
 from raftq.queues import keys, records, versions
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.expiry import GLOBAL_TIMER_HANDLERS, QUEUE_TIMER_HANDLERS, ExpiryStep
-from raftq.queues.features.groups import tables
+from raftq.queues.features.groups import adoption, tables
 from raftq.queues.features.groups.fair_rotation import Rotation
 from raftq.queues.features.groups.fifo_redelivery import ReturnedHeads
 from raftq.queues.features.groups.rate_limits import RateLimits
@@ -53,11 +53,15 @@ LEASED_PER_GROUP_MAX = 1_000
 #: When `max_leased_per_group` changes, the command itself updates at most this many groups and messages. Later `Expire`
 #: commands update the rest.
 REGROUPED_MAX = 1_000
-#: Refusal text for adding or removing `max_leased_per_group` while the queue has messages.
+#: Refusal text for removing `max_leased_per_group` while the queue has messages.
 NOT_EMPTY = (
-    "the queue has messages: add or remove max_leased_per_group when its consumers have emptied it, or purge it first, "
+    "the queue has messages: remove max_leased_per_group when its consumers have emptied it, or purge it first, "
     "which deletes them"
 )
+#: Refusal text for adding it before the version `ADOPTED_GROUPS`.
+NO_ADOPTION = "the queue has messages: to add max_leased_per_group now, every node must run this version"
+#: Refusal text for adding `max_leased_per_group` while messages are leased.
+LEASED = "jobs of the queue are running: pause it, and add max_leased_per_group when they have ended"
 
 
 class GroupLimits(Feature):
@@ -96,7 +100,14 @@ class GroupLimits(Feature):
             return "invalid", f"max_leased_per_group: must be a number from 1 to {LEASED_PER_GROUP_MAX:,}"
         if queue is None or not queue.ready + queue.leased + queue.delayed:
             return None
-        return ("not_empty", NOT_EMPTY) if (limit is None) != (queue.settings.max_leased_per_group is None) else None
+        if (limit is None) == (queue.settings.max_leased_per_group is None):
+            return None
+
+        if limit is None:
+            return "not_empty", NOT_EMPTY
+        if self._state.cluster.version < versions.ADOPTED_GROUPS:
+            return "not_empty", NO_ADOPTION
+        return ("leased", LEASED) if queue.leased else None
 
     @override
     def on_define(self, meta: Meta, queue: QueueRecord, before: QueueSettings, queue_count: int) -> bool:
@@ -107,6 +118,10 @@ class GroupLimits(Feature):
         notify_all = None not in limits and limits[0] != limits[1] and queue.regroup_due_ms is not None
         if None not in limits and limits[0] != limits[1]:
             self._begin_regrouping(queue, meta.wall_ms, queue_count)
+        elif limits[0] is None and limits[1] is not None and queue.ready + queue.delayed:
+            for feature in self._state.hooks.features:
+                feature.before_adoption(queue)
+            self._begin_regrouping(queue, meta.wall_ms, queue_count, adoption.first_cursor(queue))
         if before.paused and not queue.settings.paused:
             self.returned_heads.notify_again(queue)
         return notify_all
@@ -144,6 +159,12 @@ class GroupLimits(Feature):
 
     @override
     def on_ready(self, queue: QueueRecord, message_range: MessageRange) -> bool:
+        if message_range.count > 1 and self._state.cluster.version >= versions.ADOPTED_GROUPS:
+            runs = list(adoption.runs(self._state, queue, message_range))
+            if len(runs) > 1:  # messages from before the limit may be mixed
+                for run in runs:
+                    self._state.waiting.ready.place(queue, run)
+                return True
         if not self.group_key_of(queue, message_range):
             return False
         for offset in range(message_range.count):
@@ -169,6 +190,8 @@ class GroupLimits(Feature):
         These are requeued messages that are ahead of all leased messages of their group. They count as 1 for each
         priority that has any.
         """
+        if adoption.is_running(queue):
+            return 0
         return count + len(self.returned_heads.first_keys(queue)) if whole_groups else count
 
     @override
@@ -254,9 +277,11 @@ class GroupLimits(Feature):
         """Return the group key of the first message in `message_range`, or b"" if it has none or the queue does not
         limit groups.
 
-        Either all messages of a `MessageRange` have group keys, or none has.
+        Either all messages of a leased `MessageRange` have group keys, or none has. See `adoption` for other ranges.
         """
-        if not message_range.in_side_table or queue.settings.max_leased_per_group is None:
+        if queue.settings.max_leased_per_group is None:
+            return b""
+        if not message_range.in_side_table and self._state.cluster.version < versions.ADOPTED_GROUPS:
             return b""
         return self._blocks.block_of(queue.number, message_range).group(message_range.first - message_range.block)
 
@@ -489,7 +514,8 @@ class GroupLimits(Feature):
         """Adjust the group's count of messages that are delayed for a retry, which can block the later messages of the
         group. Messages in their initial delay do not count.
         """
-        if message_range.deliveries and (group := self.group_key_of(queue, message_range)):
+        is_counted = message_range.deliveries and not adoption.awaits_delayed(queue, message_range)
+        if is_counted and (group := self.group_key_of(queue, message_range)):
             self.get_for_update(queue, group).held_back += change
 
     @override
@@ -565,14 +591,17 @@ class GroupLimits(Feature):
         )
         return self._rates.allowed(queue, capacity, tables.group_of(key)) if is_limited else capacity
 
-    def _begin_regrouping(self, queue: QueueRecord, now_ms: int, queue_count: int) -> None:
+    def _begin_regrouping(self, queue: QueueRecord, now_ms: int, queue_count: int, cursor: bytes = b"\0") -> None:
         """Apply a new per-group limit to the first groups now, and to the other groups in later `Expire` commands.
 
         `queue_count` is the number of queues whose limit this command changes. The work that is done now
         (`REGROUPED_MAX`) is divided among them.
         """
+        if adoption.is_running(queue):
+            return  # all groups are still to come
+
         self.before_clear(queue)
-        queue.regroup_cursor = b"\0"
+        queue.regroup_cursor = cursor
         queue.regroup_due_ms = now_ms
         self._wall_timers.add(now_ms, keys.queue_prefix(GROUP, queue.number))
         self.regroup(queue, max(REGROUPED_MAX // queue_count, 1))
@@ -582,10 +611,10 @@ class GroupLimits(Feature):
 
         Return the work done: the number of groups and moved messages, at most `count_max`.
         """
+        budget = adoption.step(self._state, queue, count_max)
         self.on_flush()
         prefix = keys.queue_prefix(GROUP, queue.number)
         end = keys.queue_prefix(GROUP, queue.number + 1)
-        budget = count_max
         while budget > 0:
             found = next(iter(self._txn.scan(prefix + queue.regroup_cursor, end)), None)
             if found is None:

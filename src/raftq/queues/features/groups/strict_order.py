@@ -136,10 +136,11 @@ class StrictOrder(Feature):
 
     def _members(self, queue: QueueRecord, message_range: MessageRange) -> Iterator[tuple[bytes, int]]:
         """Yield the group key and the sequence number of each of these messages, if they have groups."""
-        if self._groups.group_key_of(queue, message_range):
+        if queue.settings.max_leased_per_group is not None:
             block = self._state.blocks.block_of(queue.number, message_range)
             for number in range(message_range.first, message_range.first + message_range.count):
-                yield block.group(number - message_range.block), number
+                if group := block.group(number - message_range.block):
+                    yield group, number
 
 
 def _on_redrive(state: State, data: bytes, dead: DeadLetter) -> MoveCallback | None:

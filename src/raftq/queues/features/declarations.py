@@ -1,0 +1,96 @@
+"""What the code of workers declares for a queue: one note for each setting, with the time of its last renewal.
+
+That time is lease time, which stands still while there is no leader. So no declaration lapses during an outage.
+"""
+
+import re
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from raftq.queues import versions
+from raftq.queues.features.metadata import QueueMetadata
+from raftq.queues.state import State
+
+NOTE_PREFIX: Final = "raftq.worker.declared."
+#: A declaration that no worker has renewed for this long yields to a looser one, and to the value `default`.
+HOLDS_MS: Final = 30_000
+
+#: The only setting that can be declared and is no queue option.
+PER_GROUP: Final = "max_leased_per_group"
+
+#: The value of a setting: one number, or for "rate" the count and the window in milliseconds.
+type Value = tuple[int, ...]
+
+#: A note has the numbers of the value, and then the time. `admin` can write any other text into it.
+_ONE_NUMBER: Final = re.compile(r"([0-9]{1,9}) ([0-9]{1,15})")
+_TWO_NUMBERS: Final = re.compile(r"([0-9]{1,9}) ([0-9]{1,9}) ([0-9]{1,15})")
+#: The stored name of each setting that can be declared -> the form of its note.
+_NOTES: Final = {
+    "fair": _ONE_NUMBER,
+    "max_leased": _ONE_NUMBER,
+    PER_GROUP: _ONE_NUMBER,
+    "rate": _TWO_NUMBERS,
+    "strict_order": _ONE_NUMBER,
+}
+
+
+class Declaration(NamedTuple):
+    value: Value
+    renewed_ms: int
+
+    def is_younger_than(self, age_ms: int, lease_ms: int) -> bool:
+        """A note that was restored from another cluster can have a time in the future, which counts as old."""
+        return 0 <= lease_ms - self.renewed_ms < age_ms
+
+    def holds(self, lease_ms: int) -> bool:
+        return self.is_younger_than(HOLDS_MS, lease_ms)
+
+
+def read(state: State, key: str) -> dict[str, Declaration]:
+    """Return the queue's declarations by the stored name of their setting."""
+    if state.cluster.version < versions.DECLARED_SETTINGS:
+        return {}
+
+    notes = state.component(QueueMetadata).get(key)
+    found = {}
+    for name, form in _NOTES.items():
+        if numbers := form.fullmatch(notes.get(NOTE_PREFIX + name, "")):
+            *value, renewed_ms = map(int, numbers.groups())
+            found[name] = Declaration(tuple(value), renewed_ms)
+    return found
+
+
+def store(state: State, key: str, values: Mapping[str, Value], lease_ms: int) -> None:
+    table = state.component(QueueMetadata)
+    notes = {NOTE_PREFIX + name: " ".join(map(str, (*value, lease_ms))) for name, value in values.items()}
+    table.put(key, dict(sorted((table.get(key) | notes).items())))
+
+
+def holding(state: State, key: str) -> dict[str, Value]:
+    """Return the values that running workers declare, at the time of the current command."""
+    return {name: each.value for name, each in read(state, key).items() if each.holds(state.cluster.lease_ms)}
+
+
+def as_options(values: Mapping[str, Value]) -> dict[str, int]:
+    """Return those of the values that are queue options, in that form."""
+    options = {name: value[0] for name, value in values.items() if name != PER_GROUP}
+    if "rate" in values:
+        options["rate_ms"] = values["rate"][1]
+    return options
+
+
+def fallback_options(
+    state: State, key: str, options: Mapping[str, int], given: Mapping[str, int | None]
+) -> dict[str, int]:
+    """Return the declared options that a definition would remove, and that the queue gets instead.
+
+    `options` is what the definition would leave, and `given` is what it names.
+    """
+    declared = as_options(holding(state, key))
+    fallbacks = {name: value for name, value in declared.items() if name not in options and name != "rate_ms"}
+
+    if "rate" in declared and given.get("rate_ms") is None:
+        loses_only_window = options.get("rate") == declared["rate"] and "rate_ms" not in options
+        if "rate" in fallbacks or loses_only_window:
+            fallbacks["rate_ms"] = declared["rate_ms"]
+    return fallbacks
