@@ -166,7 +166,9 @@ _TABLES_BY_PAGE: dict[str, dict[str, Callable[[], str]]] = {
         "problem types": problem_types,
     },
     "reference/api-queues.md": {
-        "queue routes": partial(routes, "^/v1/queues(/{queue}(/purge|/copies|/restores|/notes|/limits)?)?$"),
+        "queue routes": partial(
+            routes, "^/v1/queues(/{queue}(/purge|/copies|/restores|/notes|/limits|/declaration)?)?$"
+        ),
         "pause routes": partial(routes, "{queue}/(pause|resume)$"),
         "pause fields": partial(fields, "`pause`", resp.Pause),
         "stats routes": partial(routes, "/(stats|history|handlers)$"),

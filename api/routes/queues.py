@@ -48,6 +48,9 @@ async def define(ctx: RequestContext) -> Response:
     payload = await ctx.decode(request_schemas.QUEUE)
     if_missing = if_missing or not ctx.body
     settings, _ = _settings(ctx, payload)
+    if not if_missing:
+        _keep_declared_switches(ctx, payload)
+
     # Names of the settings to change if the queue already exists. None means all.
     only: list[str] | None = [] if if_missing else None
     command = commands.DefineQueue(queue, settings, only=only, partitions=_partitions(queue, payload))
@@ -63,6 +66,16 @@ async def define(ctx: RequestContext) -> Response:
             with suppress(problems.Problem):
                 return await read(ctx)
         raise
+
+
+def _keep_declared_switches(ctx: RequestContext, payload: QueueRequest) -> None:
+    """Raises Problem 409 if the request switches off what a running worker declares."""
+    declared = ctx.node.replica.stale().declarations(ctx.queue, ctx.node.replica.wall_ms())
+    for name in ("strict_order", "fair"):
+        if getattr(payload, name) is False and name in declared and declared[name].holds:
+            advice = "Remove it there, deploy, and wait 30 seconds"
+            detail = f"{name}: the code of a running worker declares it. {advice}. Nothing was changed."
+            raise problems.Problem("conflict", detail, reason="declared")
 
 
 def _with_options(
@@ -189,6 +202,8 @@ async def change(ctx: RequestContext) -> Response:
     """PATCH /v1/queues/{queue}: Change the given settings, and keep the others."""
     payload = await ctx.decode(request_schemas.QUEUE)
     settings, only = _settings(ctx, payload)
+    _keep_declared_switches(ctx, payload)
+
     command = commands.DefineQueue(ctx.queue, settings, False, only, _partitions(ctx.queue, payload))
     return await _define(ctx, _with_options(ctx, command, _options(payload)))
 
@@ -399,15 +414,19 @@ async def read(ctx: RequestContext) -> Response:
 
 
 def _settings_response(ctx: RequestContext, view: View, skipped: int | UnsetType = UNSET) -> Response:
+    return ctx.respond(replace(describe_settings(ctx, view), skipped=skipped))
+
+
+def describe_settings(ctx: RequestContext, view: View) -> response_schemas.QueueListItem:
+    """Return the settings of the request's queue. Raises Problem 404."""
     queue = ctx.queue
     info = require_queue(view, queue)
     pause = _pause_response(ctx, view, info)
     target = dead_letters_to(view, queue, info.settings)
     inherited = inherited_retention(view, queue, info.settings)
-    response = queue_response(
+    return queue_response(
         queue, info.settings, info.options, info.partitions, pause=pause, target=target, inherited=inherited
     )
-    return ctx.respond(replace(response, skipped=skipped))
 
 
 async def purge(ctx: RequestContext) -> Response:

@@ -90,6 +90,11 @@ async def raise_limits(client: AsyncClient, queue: str, limits: Mapping[str, Any
     return await client._raise_limits(queue, limits)
 
 
+async def declare_settings(client: AsyncClient, queue: str, settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Declare or renew the settings that a worker's code needs. The result has `settings`, `missing` and `obstacle`."""
+    return await client._declare_settings(queue, settings)
+
+
 async def exchange[T](client: AsyncClient, request: ApiRequest, kind: type[T], body: Any) -> T:
     """Send a request for which the client has no method, and decode its response as `kind`."""
     return await client._exchange(request, kind, body)

@@ -60,6 +60,7 @@ BODIES: dict[str, Any] = {
     f"POST {QUEUE}/signals/copies": {"signals": [{"name": "paid", "value_json": "1", "expires_at_ms": 10**13}]},
     f"POST {QUEUE}/signals/delete": {"name": "paid"},
     f"POST {QUEUE}/limits": {"result_seconds": 60},
+    f"POST {QUEUE}/declaration": {"max_leased": 5},
     f"POST {QUEUE}/logs": {"logs": [{"id": "{id}", "delivery": 1, "log": "a line", "age_seconds": 0}]},
     f"PUT {QUEUE}/notes": {"notes": {"tag.team": "red"}},
     f"PUT {QUEUE}/muted": {"types": ["paused"]},

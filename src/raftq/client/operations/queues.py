@@ -135,6 +135,10 @@ class QueueOperations(BaseOperations):
         request = ApiRequest("POST", queue_path(queue, "/limits"), idempotent=True)
         return _as_state(await self._exchange(request, QueueDetails, dict(limits)))
 
+    async def _declare_settings(self, queue: str, settings: Mapping[str, Any]) -> dict[str, Any]:
+        request = ApiRequest("POST", queue_path(queue, "/declaration"), idempotent=True, may_lack_route=True)
+        return await self._exchange(request, dict[str, Any], dict(settings))
+
     async def initialize_notes(self, queue: str, notes: Mapping[str, str]) -> dict[str, str]:
         """Restore a queue's metadata ("notes") from a backup: SQS attributes, tags and muted causes.
 

@@ -178,19 +178,21 @@ async def test_what_is_refused(client: Client, path: str, given: Any, field: str
     assert (reply.status, reply.json["field"]) == (422, field)
 
 
-async def test_the_limit_is_set_while_the_queue_is_empty_and_changed_at_any_time(client: Client) -> None:
+async def test_the_limit_is_set_while_no_job_runs_and_changed_at_any_time(client: Client) -> None:
     await put(client, "a1", "a2", "a3")
+    [running] = await client.lease()
     reply = await limited(client, 1, "PATCH")
-    assert (reply.status, reply.json["applied"], reply.json["reason"]) == (409, "no", "not_empty")
-    assert "when its consumers have emptied it, or purge it first, which deletes them" in reply.json["detail"]
-    await client("POST", f"{JOBS}/purge", {})
+    assert (reply.status, reply.json["applied"], reply.json["reason"]) == (409, "no", "leased")
+    assert "pause it, and add max_leased_per_group when they have ended" in reply.json["detail"]
+    await client("POST", f"{JOBS}/release", {"receipts": [running["receipt"]]})
     assert (await limited(client, 1, "PATCH")).status == 200
-    await put(client, "a1", "a2", "a3")
-    await client.lease()
+    assert [one["body"] for one in await client.lease(max=9)] == ["a1"]
     assert (await client("PATCH", JOBS, {"lease_seconds": 5})).json["max_leased_per_group"] == 1
     assert (await limited(client, 2, "PATCH")).json["max_leased_per_group"] == 2
     assert [one["body"] for one in await client.lease(max=9)] == ["a2"]
-    assert (await limited(client, None, "PATCH")).status == 409
+    reply = await limited(client, None, "PATCH")
+    assert (reply.status, reply.json["reason"]) == (409, "not_empty")
+    assert "when its consumers have emptied it, or purge it first, which deletes them" in reply.json["detail"]
 
 
 async def test_a_waiting_lease_is_woken_when_a_key_is_free(client: Client) -> None:

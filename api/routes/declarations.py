@@ -1,0 +1,148 @@
+"""The route with which a worker declares the settings that its code needs, and learns whether it may take jobs."""
+
+from collections.abc import Iterable
+from typing import Annotated, Final, Literal
+
+import msgspec
+from msgspec import Meta
+
+from raftq.api.http import identifiers, problems, response_schemas
+from raftq.api.http.request_schemas import Schema, milliseconds
+from raftq.api.http.response_schemas import ResponseStruct
+from raftq.api.http.responses import Response
+from raftq.api.request import grants
+from raftq.api.request.audit import RequestActivity
+from raftq.api.request.context import RequestContext
+from raftq.api.request.proposals import propose
+from raftq.api.request.reads import linearizable_view, require_queue
+from raftq.api.routes.queues import describe_settings, settings_activity
+from raftq.queues import commands, replies
+from raftq.queues.features.declarations import PER_GROUP
+from raftq.queues.features.groups.group_limits import LEASED_PER_GROUP_MAX
+from raftq.queues.features.queue_options import OPTIONS
+from raftq.queues.views.view import View
+
+_RATE_WINDOW: Final = Meta(ge=OPTIONS["rate_ms"].minimum / 1000, le=OPTIONS["rate_ms"].maximum / 1000)
+
+
+class DeclareRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """The settings that a worker's code declares. An omitted setting says nothing."""
+
+    strict_order: bool = False
+    fair: bool = False
+    max_leased: Annotated[int, Meta(ge=1, le=OPTIONS["max_leased"].maximum)] | None = None
+    max_leased_per_group: Annotated[int, Meta(ge=1, le=LEASED_PER_GROUP_MAX)] | None = None
+    rate_limit: Annotated[int, Meta(ge=1, le=OPTIONS["rate"].maximum)] | None = None
+    rate_seconds: Annotated[float, _RATE_WINDOW] = 1
+
+
+class Obstacle(ResponseStruct):
+    """Why the queue did not get the declared settings."""
+
+    reason: Literal["forbidden", "leased", "old_nodes", "conflict"]
+    detail: str
+    #: False if it can pass by itself.
+    needs_person: bool
+
+
+class DeclarationState(ResponseStruct):
+    """A worker may take the queue's jobs if `missing` is empty."""
+
+    settings: response_schemas.Queue
+    #: The declared settings that the queue lacks.
+    missing: list[str]
+    #: null if nothing is missing.
+    obstacle: Obstacle | None
+
+
+DECLARE: Final = Schema(DeclareRequest)
+
+_FORBIDDEN: Final = Obstacle(
+    "forbidden", "the worker's token lacks admin on the queue: grant that, or set them yourself", needs_person=True
+)
+_OLD_NODES: Final = Obstacle(
+    "old_nodes", "some nodes are too old: upgrade the nodes, and start those that are down", needs_person=False
+)
+_LEASED: Final = Obstacle(
+    "leased",
+    "other consumers hold jobs of the queue: stop them, or pause the queue until their jobs have ended",
+    needs_person=False,
+)
+
+
+async def declare(ctx: RequestContext) -> Response:
+    """POST /v1/queues/{queue}/declaration: Declare or renew the settings that a worker's code needs.
+
+    A stricter value applies at once, and a looser one when the stricter was not renewed for 30 seconds. An operator's
+    value stays. Without `admin`, nothing changes, and the response only says which settings have no value.
+    """
+    command = _command(ctx.queue, await ctx.decode(DECLARE))
+    ctx.activity = RequestActivity("")
+
+    view = await linearizable_view(ctx)
+    require_queue(view, command.queue)
+    if obstacle := _lack_of_means(ctx, view):
+        return _respond(ctx, view, view.unset_settings(command), obstacle)
+
+    notes, changes = view.plan_declaration(command, ctx.node.replica.wall_ms())
+    if not notes and not changes:
+        return _respond(ctx, view)
+
+    obstacle = await _propose(ctx, view, command)
+    view = await linearizable_view(ctx)
+    changes = view.plan_declaration(command, ctx.node.replica.wall_ms()).changes
+    return _respond(ctx, view, view.unset_settings(command) if obstacle is None else changes, obstacle)
+
+
+def _command(queue: str, given: DeclareRequest) -> commands.DeclareSettings:
+    if given.strict_order and given.max_leased_per_group not in (None, 1):
+        raise problems.invalid("max_leased_per_group", "must be 1 with strict_order")
+
+    return commands.DeclareSettings(
+        queue,
+        strict_order=given.strict_order,
+        fair=given.fair,
+        max_leased=given.max_leased or 0,
+        max_leased_per_group=given.max_leased_per_group or 0,
+        rate=given.rate_limit or 0,
+        rate_ms=milliseconds(given.rate_seconds),
+    )
+
+
+def _lack_of_means(ctx: RequestContext, view: View) -> Obstacle | None:
+    """Return why this request can declare nothing at all, or None."""
+    if ctx.token is not None and not grants.allows(ctx.node, ctx.token, "admin", *identifiers.split_key(ctx.queue)):
+        return _FORBIDDEN
+    return _OLD_NODES if view.version < commands.DeclareSettings.since else None
+
+
+async def _propose(ctx: RequestContext, view: View, command: commands.DeclareSettings) -> Obstacle | None:
+    """Declare the settings, and return why that was refused, or None."""
+    previous = require_queue(view, command.queue)
+    if previous.leased and PER_GROUP in view.unset_settings(command):
+        return _LEASED  # each waiting worker asks once a second, so spare the log the refusal
+
+    try:
+        reply, _ = await propose(ctx, command, replies.QueueDefinedWithOptions, command.queue)
+    except problems.Problem as problem:
+        if problem.fields.get("reason") == "leased":
+            return _LEASED
+        if problem.kind == "invalid" or problem.fields.get("reason") == "partition":
+            return Obstacle("conflict", problem.detail, needs_person=True)
+        raise
+
+    assert reply.settings is not None, reply
+    ctx.activity = settings_activity(previous, reply.settings, reply.options, created=False)
+    return None
+
+
+def _respond(
+    ctx: RequestContext, view: View, missing: Iterable[str] = (), obstacle: Obstacle | None = None
+) -> Response:
+    """`missing` has the stored names of the settings."""
+    names = [setting_name(name) for name in missing]
+    return ctx.respond(DeclarationState(describe_settings(ctx, view), names, obstacle if names else None))
+
+
+def setting_name(stored_name: str) -> str:
+    return stored_name if stored_name == PER_GROUP else OPTIONS[stored_name].setting
