@@ -83,7 +83,7 @@ class HandlerDelivery(Delivery):
     It shares its attributes with the delivery that it wraps. Only the slots belong to one call of the handler.
     """
 
-    __slots__ = ("_is_interrupted", "_is_revoked", "_outer_error", "_wrapped", "was_called")
+    __slots__ = ("_is_interrupted", "_outer_error", "_wrapped", "is_revoked", "was_called")
 
     def __init__(self, wrapped: Delivery, loop: WorkerLoop) -> None:
         self.__dict__ = wrapped.__dict__
@@ -92,18 +92,18 @@ class HandlerDelivery(Delivery):
         #: True once the handler has called a method that settles the message or extends its lease.
         self.was_called = False
         self._is_interrupted = False
-        self._is_revoked = False
+        self.is_revoked = False
         #: Not an error of the job: the program may run the whole worker in an `except` block.
         self._outer_error = sys.exception()
 
     @property
     def lost(self) -> bool:
-        return self._is_revoked or super().lost
+        return self.is_revoked or super().lost
 
     @property
     def cancelled(self) -> bool:
         """What a revoked call learns does not concern the message's next call."""
-        return self._lease.is_cancelled if self._is_revoked else super().cancelled
+        return self._lease.is_cancelled if self.is_revoked else super().cancelled
 
     @property
     def is_lease_lost(self) -> bool:
@@ -122,11 +122,11 @@ class HandlerDelivery(Delivery):
 
         The call's threads and tasks may still be running, so the worker does this before its own nack or release.
         """
-        self._is_revoked = not self.settling
+        self.is_revoked = not self.settling
         self._lease.intercept_nack(None)
 
     def check_revocation(self) -> None:
-        if self._is_revoked:
+        if self.is_revoked:
             why = "the worker has taken it back, because its job has timed out, failed or was stopped"
             raise LeaseLost(self._lease.lost_reason or f"{self._lease.subject}: {why}")
 

@@ -1,5 +1,6 @@
 """`JobState`: what a worker knows of one attempt, apart from its message and its lease. `job_of` is the way to it."""
 
+import asyncio
 import math
 from collections.abc import Awaitable, Callable
 from operator import attrgetter
@@ -25,6 +26,8 @@ class JobState:
 
     #: True if the handler's latest call with this message has lasted as long as its timeout.
     has_timed_out = False
+    #: Set if that call still runs, and the lease is a lock: the task that waits for the call. See `KeptLocks`.
+    kept_lock: asyncio.Task[None] | None = None
     #: True once the job or a middleware has read `signal` or `timed_out`.
     was_signal_read = False
     #: The `error.type` of the job's span, if the handler has reported a failure itself, as with a nack.

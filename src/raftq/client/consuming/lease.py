@@ -505,6 +505,10 @@ class Lease:
     def mark_as_job(self) -> None:
         self.is_job = True
 
+    def limit_guard(self, work: WorkSpec) -> None:
+        """While this process is blocked, let the lease guard extend the lease for `work.timeout_seconds` from now."""
+        self.keeper.take(self, work)
+
     def mark_unstoppable(self) -> None:
         self.is_unstoppable = True
 

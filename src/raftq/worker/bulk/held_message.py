@@ -9,8 +9,9 @@ from raftq.client.errors import RaftqError
 from raftq.worker import log_fields
 from raftq.worker.failures.decision import DeliveryOutcome
 from raftq.worker.failures.failure_log import log_failed_settlement
-from raftq.worker.job_state import attach_job
+from raftq.worker.job_state import attach_job, job_of
 from raftq.worker.metrics import DeliveryCounts
+from raftq.worker.threads.kept_locks import wait_for_threads
 
 #: Settles a message, and returns the outcome for the metrics.
 Settlement = Callable[[], Awaitable[DeliveryOutcome]]
@@ -26,6 +27,7 @@ class HeldMessage:
         attach_job(delivery)
         self.delivery = delivery
         self.lease = lease_of(delivery)
+        self._job = job_of(delivery)
         self.failures = delivery.failures
         self.group = delivery.group
         body = delivery.body
@@ -39,6 +41,11 @@ class HeldMessage:
     def is_open(self) -> bool:
         """Return whether the message still needs a call."""
         return not (self._is_decided.done() or self.lease.is_settling or self.lease.is_lost)
+
+    @property
+    def keeps_lock(self) -> bool:
+        """Whether the message's call has timed out, and its settlement waits for that call's threads."""
+        return self._job.kept_lock is not None
 
     def restore_body(self) -> None:
         """Undo what an earlier call or a validator has changed in the body, which could make a good message fail."""
@@ -58,6 +65,8 @@ class HeldMessage:
                 async with delivery:
                     await self._is_decided
                     assert self._settlement is not None
+                    if self._job.kept_lock is not None:
+                        await wait_for_threads(delivery)
                     if not self.lease.is_lost:
                         count.outcome = await self._settlement()
             except RaftqError as error:

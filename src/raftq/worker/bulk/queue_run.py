@@ -80,6 +80,8 @@ class BulkQueueRun:
         #: One task for each list, and one for each message.
         self._lists: set[asyncio.Task[None]] = set()
         self._messages: set[asyncio.Task[None]] = set()
+        #: The tasks of the messages that keep a lock after a timeout. No list waits for them.
+        self._keeping_locks: set[asyncio.Task[None]] = set()
         self._recovery = CrashRecovery()
         self._retry_size = RetrySize()
         self._pauses = PauseHistory()
@@ -224,13 +226,19 @@ class BulkQueueRun:
 
     async def _run_suspect(self, message: HeldMessage) -> None:
         """Pass the last attempt of a message that may crash the worker to the main loop, which isolates it."""
+
+        async def on_work_done() -> None:
+            if message.keeps_lock and not keeps_lock.done():
+                keeps_lock.set_result(None)
+
+        keeps_lock: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         has_slot = await self._acquire_slot()
         try:
             if has_slot and self._may_call():
                 message.restore_body()
-                message.settle(partial(self._services.handle, message.delivery, _do_nothing))
+                message.settle(partial(self._services.handle, message.delivery, on_work_done))
             self._release([message])
-            await _wait_for({message.task})
+            await asyncio.wait([message.task, keeps_lock], return_when=asyncio.FIRST_COMPLETED)
         finally:
             self._calls.release()
             if has_slot:
@@ -255,13 +263,13 @@ class BulkQueueRun:
             finally:
                 self._services.limit.release()
             if idle_seconds is not None:
-                await _wait_for({message.task for message in messages})
+                await _wait_for({message.task for message in messages} - self._keeping_locks)
                 consumer.release_prefetched()
                 await asyncio.sleep(idle_seconds)
         finally:
             self._release(messages)
             self._calls.release()
-        await _wait_for({message.task for message in messages})
+        await _wait_for({message.task for message in messages} - self._keeping_locks)
 
     async def _call_until_settled(self, messages: list[HeldMessage], consumer: Consumer) -> float | None:
         """Start a settlement for each message.
@@ -328,10 +336,15 @@ class BulkQueueRun:
         if isinstance(error, JobNotStarted):
             self._release([*call, *splitter.remaining()])
             return []
+        if is_abandoned:
+            for message in call:
+                if message.keeps_lock:
+                    _track(message.task, self._keeping_locks)
+
         if error is None:
             splitter.on_return(call, has_success=any(outcome.error is None for outcome in outcomes))
             self._pauses.after_call(handler.name, deliveries, outcomes)
-        elif splitter.split_by_group(call, error):
+        elif not is_abandoned and splitter.split_by_group(call, error):
             return None
         elif requested_pause_seconds(error) or splitter.on_raise(call) or is_abandoned:
             outcomes = [Outcome(error=error)] * len(call)

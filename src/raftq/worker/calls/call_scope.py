@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
-from raftq.client.consuming.current_delivery import current_delivery, in_bulk_call
+from raftq.client.consuming.current_delivery import current_delivery, first_of_bulk_call, in_bulk_call
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.encoding import tracing
 from raftq.worker.calls.per_job_context import NO_CONTEXT
@@ -34,6 +34,7 @@ def call_scope(
     else:
         current_delivery.set(None)
         in_bulk_call.set(True)
+        first_of_bulk_call.set(subject[0])
         trace = trace or tracing.bulk_consumer_span(subject[0].queue, [each.attributes for each in subject])
 
     has_database = guards_database and django_connections.begin_job()

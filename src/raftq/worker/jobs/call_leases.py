@@ -1,4 +1,4 @@
-"""How a `CallSupervisor` holds the leases of its call. No other code of the worker shields a lease.
+"""How a `CallSupervisor` holds the leases of its call. Otherwise only `KeptLocks` shields a lease.
 
 |                          | `SingleCallLease`                      | `BulkCallLeases`                         |
 |--------------------------|----------------------------------------|------------------------------------------|
@@ -15,6 +15,7 @@ from typing import Protocol
 
 from raftq.client.consuming.delivery import lease_of
 from raftq.worker.delivery import HandlerDelivery
+from raftq.worker.job_state import job_of
 from raftq.worker.threads.thread_pool import CLEAN_UP_SECONDS, Outcome
 
 #: The longest interval between two checks of whether a bulk call has lost all its leases.
@@ -174,7 +175,7 @@ class BulkCallLeases:
     def end(self, failed: Collection[HandlerDelivery]) -> None:
         self._before_interruption = None  # the hook refers to the supervisor, and so to the call's results
         for delivery, lease in zip(self.deliveries, self._leases, strict=True):
-            if delivery in failed or lease.is_lost:
+            if (delivery in failed or lease.is_lost) and job_of(delivery).kept_lock is None:
                 lease.unshield()
 
     def is_cause_of_interruption(self, *, is_before_timeout: bool) -> bool:

@@ -373,15 +373,18 @@ class Handler:
             self.running_calls.discard(token)
 
 
-def _raise_if_all_gave_up(deliveries: Sequence[Delivery]) -> None:
+def _raise_if_all_gave_up(deliveries: Sequence[HandlerDelivery]) -> None:
     """Called in a thread whose function has returned, so that Flask's teardown commits no partial work.
 
-    Raises LeaseLost if the function has learned of the cancellation of each message, so that none will be acked.
+    Raises LeaseLost if no message will be acked: the worker has taken each one back, as after a timeout, or the
+    function has learned of its cancellation.
     """
     for delivery in deliveries:
         lease = lease_of(delivery)
-        if not lease.has_accepted_cancellation or lease.is_settling:
+        if (not lease.has_accepted_cancellation or lease.is_settling) and not delivery.is_revoked:
             return
+
+    deliveries[0].check_revocation()
     raise LeaseLost(lease_of(deliveries[0]).lost_reason)
 
 

@@ -17,6 +17,7 @@ if TYPE_CHECKING:  # a program that only enqueues does not need them
     from raftq.worker.failures.pause_log import PauseLog
     from raftq.worker.logs.log_sender import LogSender
     from raftq.worker.processes.pool import ProcessPool
+    from raftq.worker.threads.kept_locks import KeptLocks
 
 #: Wraps every call of a handler: `async def middleware(delivery, proceed): await proceed()`.
 Middleware = Callable[[Delivery, Callable[[], Awaitable[None]]], Awaitable[None]]
@@ -36,4 +37,5 @@ class HandlerContext(NamedTuple):
     pauses: PauseLog
     timer: SharedTimer
     logs: LogSender
+    kept_locks: KeptLocks
     is_stopping: Callable[[], bool] = lambda: False

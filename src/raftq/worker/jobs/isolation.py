@@ -21,6 +21,7 @@ from raftq.worker.failures.failure_log import label
 from raftq.worker.jobs.handler import Handler
 from raftq.worker.jobs.handler_context import HandlerContext
 from raftq.worker.jobs.job_attempt import JobAttempt
+from raftq.worker.threads.kept_locks import KeptLocks
 
 #: In each round, a suspect waits this long for the other jobs. If they still run, the worker leases again.
 WAIT_SECONDS = 60.0
@@ -129,6 +130,7 @@ class _Turn:
 class Isolation:
     """consumers: the worker's open consumers.
     has_running_calls: returns whether any handler function still runs, even if its message was settled.
+    kept_locks: the leases that only wait for timed-out threads. Like these threads, they hold up no suspect.
     """
 
     def __init__(
@@ -137,11 +139,14 @@ class Isolation:
         counts: Counts,
         has_running_calls: Callable[[], bool],
         stopping: asyncio.Event,
+        kept_locks: KeptLocks | tuple[()] = (),
     ) -> None:
         self._consumers = consumers
         self._counts = counts
         self._stopping = stopping
         self._has_running_calls = has_running_calls
+        self._kept_locks = kept_locks
+        self._withdrawals: set[asyncio.Task[None]] = set()
         self._loop = asyncio.get_running_loop()
         #: The turn that stops all queues.
         self._turn: _Turn | None = None
@@ -219,7 +224,7 @@ class Isolation:
             del self._remembered[next(iter(self._remembered))]
 
     def _has_other_messages(self) -> bool:
-        return sum(self._counts.in_hand.values()) > 1
+        return sum(self._counts.in_hand.values()) - len(self._kept_locks) > 1
 
     async def _wait_for_other_jobs(self, suspect: Delivery, closing_consumers: list[asyncio.Task[None]]) -> bool:
         """Wait for one round. Return whether the suspect may run now."""
@@ -286,10 +291,7 @@ class Isolation:
     async def _limit_lone_attempt(self, job: Work, turn: _Turn) -> None:
         await asyncio.sleep(ALONE_SECONDS)
         delivery = job.delivery
-        reason = f"it ran for over {ALONE_SECONDS / 3600:g} hours, and then beside other jobs"
-        options = {"lease_seconds": lease_of(delivery).seconds, "expiry_reason": reason}
-        with suppress(RaftqError):  # replace the record of the lone attempt, so that no other job's crash counts as its
-            await job.client.leases.settle(lease_of(delivery), "extend", options)
+        await _replace_record(job, f"it ran for over {ALONE_SECONDS / 3600:g} hours, and then beside other jobs")
         if turn.ended_at == math.inf:
             _log.warning("%s is no longer handled alone, since it may be waiting for another job", label(delivery))
             self.resume_early()
@@ -299,6 +301,17 @@ class Isolation:
         if not lease_of(job.delivery).is_lost:
             self._remember(job, "none")
         self._end(turn)
+
+        if lease_of(job.delivery) in self._kept_locks:
+            withdrawal = asyncio.create_task(self._resume_beside_lock(job, turn))
+            self._withdrawals.add(withdrawal)
+            withdrawal.add_done_callback(self._withdrawals.discard)
+
+    async def _resume_beside_lock(self, job: Work, turn: _Turn) -> None:
+        """The settlement of a job that keeps its lock is minutes away, which is too long to stop the worker."""
+        if await _replace_record(job, "it had timed out, and still ran beside other jobs"):
+            turn.delivery = None
+            self._resume_if_settled(turn)
 
     def _end(self, turn: _Turn) -> None:
         if turn.ended_at == math.inf:
@@ -349,6 +362,16 @@ async def record_lone_attempt(delivery: Delivery, client: AsyncClient) -> Litera
         return "release" if is_foreign(refusal) else "run"
     except RaftqError:
         return "release"
+
+
+async def _replace_record(job: Work, reason: str) -> bool:
+    """Replace the record of a lone attempt, so that no other job's crash counts as its. Return False after an error."""
+    lease = lease_of(job.delivery)
+    try:
+        await job.client.leases.settle(lease, "extend", {"lease_seconds": lease.seconds, "expiry_reason": reason})
+    except RaftqError:
+        return False
+    return True
 
 
 async def _may_have_been_in_a_crash(job: Work) -> bool:

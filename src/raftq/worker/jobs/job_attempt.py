@@ -14,6 +14,7 @@ from typing import Any
 from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.consuming.lease import WorkSpec
 from raftq.client.encoding import tracing
+from raftq.client.errors import LeaseLost
 from raftq.worker import failed_frames
 from raftq.worker.calls import per_job_context, unawaited_coroutines
 from raftq.worker.calls.call_scope import call_scope
@@ -31,6 +32,7 @@ from raftq.worker.jobs.supervisor import CallSupervisor
 from raftq.worker.processes.messages import JobCrashed, JobNotStarted
 from raftq.worker.threads import django_connections
 from raftq.worker.threads.held_thread import HeldThread
+from raftq.worker.threads.kept_locks import wait_for_threads
 from raftq.worker.threads.thread_pool import Outcome
 
 
@@ -99,6 +101,8 @@ class JobAttempt:
             # In an outage, a failed job's message is released, and counts no failure.
             is_outage = breaker is not None and breaker.after_job(delivery, outcome.error, self._retries)
             try:
+                if outcome.error is not None and job_of(delivery).kept_lock is not None:
+                    outcome = await self._keep_lock(outcome)
                 settled = await handler.settler.settle(
                     delivery, outcome, self._retries, context, self._on_work_done, is_outage
                 )
@@ -108,6 +112,12 @@ class JobAttempt:
             if span is not None and span.failure is None and settled in ("nacked", "rejected"):
                 span.failure = settled  # the job's result could not be stored
             return settled
+
+    async def _keep_lock(self, outcome: Outcome) -> Outcome:
+        """Free the slot of a job that has timed out, and wait for its threads. Return the outcome to settle."""
+        await self._on_work_done()
+        await wait_for_threads(self._delivery)
+        return Outcome(error=LeaseLost("the work was cancelled")) if lease_of(self._delivery).is_lost else outcome
 
     def _circuit_breaker(self) -> CircuitBreaker | None:
         seconds = self._retries.circuit_breaker_seconds

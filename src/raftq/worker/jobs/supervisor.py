@@ -23,6 +23,7 @@ from raftq.worker.jobs.call_leases import CallLeases
 from raftq.worker.jobs.handler import Handler
 from raftq.worker.jobs.handler_context import HandlerContext
 from raftq.worker.threads.interrupted_calls import InterruptedCalls
+from raftq.worker.threads.kept_locks import settings_for_locks
 from raftq.worker.threads.thread_pool import CLEAN_UP_SECONDS, Outcome, cancel_and_wait, own_error, wait
 
 #: Why the wait for the call's task has ended.
@@ -51,7 +52,7 @@ class CallSupervisor:
     _is_interrupted = False
     #: True once the function and its middlewares have ended, if Flask's teardown follows in their thread.
     _is_tearing_down = False
-    #: Set if the cancellation of a message has interrupted the function in the event loop.
+    #: Set if a timeout or the cancellation of a message has interrupted the call, unless that runs in a process.
     _interrupted_calls: InterruptedCalls | None = None
     #: None until the call has ended. The task cannot return the outcome, since a task that the function has cancelled
     #: from within has no result.
@@ -88,7 +89,7 @@ class CallSupervisor:
             if not task.done():
                 await self._interrupt(task)
             if self._interrupted_calls is not None and self._shutdown is None:
-                await self._interrupted_calls.wait(leases.deliveries, self._deadline)
+                await self._outlast(self._interrupted_calls, task)
         finally:
             # Take the messages back even if the worker cancels the interruption, since the function may still run.
             outcome = self._outcome or Outcome(error=asyncio.CancelledError())
@@ -116,7 +117,7 @@ class CallSupervisor:
         if not handler.takes_lists:
             self._shared_wait = self._context.timer.future(self._may_wait_long)
 
-        self._leases.begin(self._before_cancellation)
+        self._leases.begin(self._before_interruption)
         task = asyncio.get_running_loop().create_task(self._task_main(call), name=handler.name)
         if handler.takes_lists:  # the messages may lose their leases while the call still runs
             handler.track_task(task)
@@ -205,13 +206,15 @@ class CallSupervisor:
 
     # Interruptions
 
-    def _before_cancellation(self) -> None:
-        if not self._runs_in_process:
-            self._interrupted_calls = InterruptedCalls()
+    def _before_interruption(self) -> None:
+        if not self._runs_in_process and self._interrupted_calls is None:
+            self._interrupted_calls = InterruptedCalls(self._leases.deliveries)
 
     async def _interrupt(self, task: asyncio.Task[None]) -> None:
         """Cancel the call's task, and give it time to clean up."""
         self._is_interrupted = True
+        if self.wait_end == "timed out":
+            self._before_interruption()
         self._leases.before_interruption()
         for delivery in self._leases.deliveries:
             delivery.mark_interrupted()
@@ -219,6 +222,26 @@ class CallSupervisor:
 
         # Never abandon a call in a child process. Cancelling it kills that process, so the wait always ends.
         await cancel_and_wait(task, self._handler.name, always=self._runs_in_process)
+
+    async def _outlast(self, calls: InterruptedCalls, task: asyncio.Task[None]) -> None:
+        """Keep the leases while code of the interrupted call runs: all until the timeout, and then only the locks."""
+        deadline = self._deadline
+        if self.wait_end != "timed out":
+            await calls.wait(deadline)
+            if failed_frames.job_time() < deadline:
+                return
+
+        context = self._context
+        still_runs = calls.watch(task, context.threads)
+        has_succeeded = self._outcome is not None and self._outcome.error is None
+        if has_succeeded or not still_runs():
+            return
+
+        deliveries = self._leases.deliveries
+        for delivery in deliveries:
+            delivery.revoke()  # the threads must not act on their messages while the settings are read
+        settings = await settings_for_locks(self._handler.settings, context.client, deliveries[0].queue)
+        self.is_abandoned = context.kept_locks.keep(self._work.name, deliveries, settings, still_runs)
 
     def _is_undone_by_shutdown(self, error: BaseException | None) -> bool:
         """Return whether the messages must be released. A list may need further calls, so it never goes on."""
@@ -243,7 +266,7 @@ class CallSupervisor:
             return error
 
         may_outlive_task = self._handler.runs_in_thread(self._context)
-        self.is_abandoned = may_outlive_task or not task.done()
+        self.is_abandoned |= may_outlive_task or not task.done()
         timeout_error = self._work.timeout_error()
         timeout_error.__cause__ = error
         return timeout_error

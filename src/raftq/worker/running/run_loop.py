@@ -46,7 +46,8 @@ from raftq.worker.processes.worker_import import ProgramWorker
 from raftq.worker.running import idle_diagnostics
 from raftq.worker.running.lease_pacing import LeasePacer
 from raftq.worker.running.slow_start import logged_if_slow
-from raftq.worker.threads import django_connections, thread_timeouts
+from raftq.worker.threads import django_connections
+from raftq.worker.threads.kept_locks import KeptLocks
 from raftq.worker.threads.thread_pool import CLEAN_UP_SECONDS, ThreadPool, cancel_and_wait, name_of
 from raftq.worker.worker_loop import WorkerLoop
 
@@ -168,7 +169,8 @@ class WorkerRun:
         self.stopping = asyncio.Event()
         #: Called once a handler process has imported files that have changed since the worker started.
         self.on_code_change: Callable[[], None] = lambda: None
-        self._isolation = Isolation(self._consumers, counts, self._has_running_calls, self.stopping)
+        self._kept_locks = KeptLocks(self.stopping)
+        self._isolation = Isolation(self._consumers, counts, self._has_running_calls, self.stopping, self._kept_locks)
         self._was_told_to_stop = False
         #: While an `on_stop` hook runs: its timeout, which only a repeated `stop` starts.
         self._hook_timeout: asyncio.Timeout | None = None
@@ -254,6 +256,7 @@ class WorkerRun:
             pauses,
             SharedTimer(),
             logs,
+            self._kept_locks,
             self.stopping.is_set,
         )
         try:
@@ -537,8 +540,11 @@ class WorkerRun:
         if slot.is_within_limit:
             queue_tasks.limit.release()
         queue_tasks.working.release()
-        may_add_task = len(queue_tasks.tasks) < queue_tasks.concurrency + SETTLING_MAX
-        if not queue_tasks.idle and may_add_task and not self.stopping.is_set():
+        if queue_tasks.idle or self.stopping.is_set():
+            return
+
+        spare_tasks = len(queue_tasks.tasks) - queue_tasks.concurrency
+        if spare_tasks < SETTLING_MAX or spare_tasks < SETTLING_MAX + len(self._kept_locks):
             self._start_task(binding, queue_tasks)
 
     async def _handle(
@@ -600,8 +606,6 @@ class WorkerRun:
 
     async def _set_up_queue(self, binding: QueueBinding) -> None:
         settings = await queue_setup.set_up(self._client_of(binding), binding.queue, binding.handlers)
-        in_threads = [handler.work for handler in binding.handlers if handler.runs_in_thread(self._context)]
-        await thread_timeouts.warn_if_limited(self._client_of(binding), binding.queue, in_threads)
         self._settings[binding.key] = settings
 
     async def _check_settings(

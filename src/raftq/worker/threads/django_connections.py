@@ -259,7 +259,7 @@ def closed_after_worker() -> Iterator[None]:
 
 def _close_connections_of_workers() -> None:
     """The event loop waits meanwhile, so it gives the idle threads no new call."""
-    busy = _calling_threads | {thread for call, thread in running_calls().items() if not call.done()}
+    busy = _calling_threads | {call.thread_id for future, call in running_calls().items() if not future.done()}
     busy |= {thread.ident for thread in threading.enumerate() if thread.ident and not _is_pooled(thread)}
     busy.discard(threading.get_ident())
 

@@ -9,7 +9,13 @@ import sys
 import threading
 import traceback
 from concurrent.futures import Future
-from typing import Any
+from typing import Any, NamedTuple
+
+
+class ExecutorCall(NamedTuple):
+    thread_id: int
+    #: What was submitted, or None if the executor does not show that.
+    function: object
 
 
 class Leftovers:
@@ -28,7 +34,7 @@ class Leftovers:
         if self.is_grace_over:
             self.has_interrupted_jobs = True
             return
-        calls = self._calls | abandoned_calls()
+        calls = self._calls | {future: call.thread_id for future, call in abandoned_calls().items()}
         self._calls = {call: thread for call, thread in calls.items() if not call.done()}
 
     @property
@@ -37,10 +43,10 @@ class Leftovers:
         return {thread for call, thread in self._calls.items() if not call.done()}
 
 
-def running_calls() -> dict[Future[Any], int]:
-    """Return the future and the thread id of each call that an executor is running."""
+def running_calls() -> dict[Future[Any], ExecutorCall]:
+    """Return each call that an executor is running, by its future."""
     return {
-        item.future: thread
+        item.future: ExecutorCall(thread, _function_of(item))
         for thread, innermost in sys._current_frames().items()
         if thread != threading.get_ident()  # the worker itself may run in an executor
         for frame, _ in traceback.walk_stack(innermost)
@@ -49,9 +55,14 @@ def running_calls() -> dict[Future[Any], int]:
     }
 
 
-def abandoned_calls() -> dict[Future[Any], int]:
+def _function_of(work_item: object) -> object:
+    task = getattr(work_item, "task", None)
+    return task[0] if isinstance(task, tuple) else None
+
+
+def abandoned_calls() -> dict[Future[Any], ExecutorCall]:
     """Return those of the `running_calls` for which a task was waiting until it was cancelled."""
-    return {call: thread for call, thread in running_calls().items() if _has_cancelled_waiter(call)}
+    return {future: call for future, call in running_calls().items() if _has_cancelled_waiter(future)}
 
 
 def _has_cancelled_waiter(call: Future[Any]) -> bool:

@@ -3,6 +3,8 @@
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextvars import copy_context
+from functools import partial
 from queue import SimpleQueue
 from types import CoroutineType
 from typing import Any
@@ -30,7 +32,7 @@ class HeldThread:
         if self._is_busy or self._has_ended:
             return self._pool.run(call)
         if self._serving is None:
-            self._serving = self._pool.run(self._serve)
+            self._serving = self._pool.run(partial(copy_context().run, self._serve))  # the context names the job
 
         self._latest = Future()
         self._latest.set_running_or_notify_cancel()  # a cancelled waiter must not make the call look done

@@ -93,9 +93,13 @@ class ThreadPool:
         #: The calls that have ended. They share one wake-up of the event loop.
         self._done: deque[tuple[asyncio.Future[Outcome], Outcome]] = deque()
         self._is_loop_woken = False
-        #: Number of calls that are running in threads.
-        self.busy = 0
+        #: The calls that are running in threads, even if their futures are cancelled.
+        self.running: dict[asyncio.Future[Outcome], Callable[[], Any]] = {}
         self.leftovers = Leftovers()
+
+    @property
+    def busy(self) -> int:
+        return len(self.running)
 
     async def call(
         self,
@@ -136,11 +140,11 @@ class ThreadPool:
     def run(self, call: Callable[[], Any]) -> asyncio.Future[Outcome]:
         """Make the call in an idle thread, or in a new one."""
         future: asyncio.Future[Outcome] = self._loop.create_future()
-        if self._thread_count <= self.busy:
+        if self._thread_count <= len(self.running):
             threading.Thread(target=self._work, args=[self._calls], name=NAME, daemon=True).start()
             self._thread_count += 1
 
-        self.busy += 1
+        self.running[future] = call
         self._calls.put((future, call))
         return future
 
@@ -182,7 +186,7 @@ class ThreadPool:
         self._is_loop_woken = False  # first, so that a call that ends from here on wakes the loop again
         while self._done:
             future, outcome = self._done.popleft()
-            self.busy -= 1
+            del self.running[future]
             if not future.done():
                 future.set_result(outcome)
             else:

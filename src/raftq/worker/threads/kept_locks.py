@@ -1,0 +1,114 @@
+"""`KeptLocks`: keeps the lease of a job that has timed out until its threads have ended, if that lease is a lock.
+
+Python cannot stop a thread. If the lease ended at the timeout, the queue would start the retry, and then the next job,
+beside that thread. Only a limit of one is a lock. A few calls that hang would use up a higher limit.
+
+Such a job holds no slot. Its failure is settled when the wait is over.
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from contextvars import Context
+from typing import Any
+
+from raftq.client.client import AsyncClient
+from raftq.client.consuming import leases
+from raftq.client.consuming.delivery import Delivery, lease_of
+from raftq.client.consuming.lease import Lease, WorkSpec
+from raftq.client.log import Log
+from raftq.worker.failures.settings_cache import SettingsCache
+from raftq.worker.job_state import job_of
+
+#: The first and the longest interval between two checks of the threads.
+CHECK_SECONDS = 0.05
+CHECK_SECONDS_MAX = 0.5
+#: If the queue's current settings take longer than this to read, the last known settings decide.
+SETTINGS_SECONDS = 1.0
+
+_log = Log("raftq.worker")
+
+
+class KeptLocks:
+    """The leases of a worker that wait for timed-out threads."""
+
+    def __init__(self, stopping: asyncio.Event) -> None:
+        self._stopping = stopping
+        #: The task that waits for the threads of a call -> the leases that it keeps.
+        self._waits: dict[asyncio.Task[None], list[Lease]] = {}
+
+    def __len__(self) -> int:
+        return sum(lease.keeper.is_held(lease) for kept in self._waits.values() for lease in kept)
+
+    def __contains__(self, lease: Lease) -> bool:
+        return any(lease in kept for kept in self._waits.values())
+
+    def keep(
+        self, name: str, deliveries: Sequence[Delivery], settings: Mapping[str, Any], still_runs: Callable[[], bool]
+    ) -> bool:
+        """Keep those leases of a timed-out call that are locks, and return whether there are any.
+
+        Their deliveries must go through `wait_for_threads` before they are settled.
+        """
+        locks = [delivery for delivery in deliveries if _holds_lock(delivery, settings)]
+        if not locks or not still_runs() or self._stopping.is_set():
+            return False
+
+        kept = list(map(lease_of, locks))
+        subject = kept[0].subject if len(kept) == 1 else f"{len(kept)} messages of {kept[0].queue}"
+        _log.warning(
+            "%s has timed out with %s, but its code still runs. It keeps its lock until that code has ended, for at "
+            "most %g s",
+            name,
+            subject,
+            leases.CANCELLED_SECONDS_MAX,
+        )
+        wait = asyncio.create_task(self._wait(name, subject, kept, still_runs), context=Context())
+        self._waits[wait] = kept
+        wait.add_done_callback(self._waits.pop)
+
+        for delivery, lease in zip(locks, kept, strict=True):
+            job_of(delivery).kept_lock = wait
+            lease.shield()  # a cancellation of the message must not end the lease either
+            lease.limit_guard(WorkSpec(name, leases.CANCELLED_SECONDS_MAX))
+        return True
+
+    async def _wait(self, name: str, subject: str, kept: list[Lease], still_runs: Callable[[], bool]) -> None:
+        now = asyncio.get_running_loop().time
+        began = now()
+        while still_runs() and any(lease.keeper.is_held(lease) for lease in kept):
+            seconds = now() - began
+            seconds_left = leases.CANCELLED_SECONDS_MAX - seconds
+            if seconds_left <= 0 or self._stopping.is_set():
+                _log.error("%s still runs with %s, but gives up its lock: other jobs may run beside it", name, subject)
+                return
+
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(max(seconds / 20, CHECK_SECONDS), CHECK_SECONDS_MAX, seconds_left)):
+                    await self._stopping.wait()
+
+
+async def wait_for_threads(delivery: Delivery) -> None:
+    """Wait while the delivery keeps its lock. If its message was cancelled meanwhile, its lease is then lost."""
+    wait = job_of(delivery).kept_lock
+    assert wait is not None
+    await asyncio.wait([wait])  # unlike `await`, a cancellation leaves the wait to the call's other messages
+    lease_of(delivery).unshield()
+
+
+async def settings_for_locks(cache: SettingsCache, client: AsyncClient, queue: str) -> Mapping[str, Any]:
+    """The job still has its slot, which a cluster that is down must not take from the queues of another."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(SETTINGS_SECONDS if cache.latest else None):
+            await cache.cached(client, queue)
+    return cache.latest
+
+
+def _holds_lock(delivery: Delivery, settings: Mapping[str, Any]) -> bool:
+    """Return whether the message is still leased under a limit of one. `strict_order` implies one for each group."""
+    lease = lease_of(delivery)
+    if lease.is_settling or not lease.keeper.is_held(lease):
+        return False
+
+    has_group_lock = delivery.group is not None and settings.get("max_leased_per_group") == 1
+    return has_group_lock or settings.get("max_leased") == 1

@@ -1,0 +1,355 @@
+"""Under a limit of one, a job that has timed out keeps its lease until its code has ended. Its slot is free at once."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import flask
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from raftq import Delivery, NewMessage, Worker
+from raftq.client.consuming.leases import CANCELLED_SECONDS_MAX
+from raftq.worker.jobs import supervisor
+from raftq.worker.running import run_loop
+from raftq.worker.threads.thread_pool import CLEAN_UP_SECONDS
+from tests.support.waiting import until
+from tests.worker.failures.poison_helpers import crash
+from tests.worker.helpers import QUEUE, at_work
+from tests.worker.memory_worker import with_memory_node
+from tests.worker.virtual_time import now
+
+GROUP_LOCK = {"max_leased_per_group": 1}
+#: The timeout in virtual time, and when the worker has abandoned a job that ignores it.
+TIMEOUT_SECONDS = 10
+ABANDONED_AT = TIMEOUT_SECONDS + CLEAN_UP_SECONDS
+
+each_kind = pytest.mark.parametrize("is_bulk", [False, True], ids=["single", "bulk"])
+
+
+async def send(client, *groups):
+    """Enqueue a message for each group, whose body is its number. Return the ids."""
+    messages = [NewMessage(body=number, group=group) for number, group in enumerate(groups)]
+    return [message.id for message in (await client.enqueue(QUEUE, messages)).messages]
+
+
+# With real threads
+
+
+class SlowWriter:
+    """The first attempt of message 0 blocks until `may_end` is set. Any attempt may time out on a slow machine."""
+
+    def __init__(self):
+        self.may_end, self.written = threading.Event(), []
+
+    def write(self, delivery):
+        if (delivery.body, delivery.failures) == (0, 0):
+            self.may_end.wait(60)
+        self.written.append((delivery.body, delivery.failures))
+
+    def declare(self, worker, way, executor):
+        def in_thread(delivery: Delivery) -> None:
+            self.write(delivery)
+
+        async def to_thread(delivery: Delivery) -> None:
+            await asyncio.to_thread(self.write, delivery)
+
+        async def in_executor(delivery: Delivery) -> None:
+            await asyncio.get_running_loop().run_in_executor(executor, self.write, delivery)
+
+        def bulk(_numbers: list[int], deliveries: list[Delivery]) -> None:
+            self.write(*deliveries)
+
+        async def bulk_to_thread(_numbers: list[int], deliveries: list[Delivery]) -> None:
+            await asyncio.to_thread(self.write, *deliveries)
+
+        function = locals()[way]
+        options = {"timeout_seconds": 0.2, "backoff_seconds": 0, "concurrency": 1}
+        if way.startswith("bulk"):
+            worker.bulk_handler(QUEUE, size=1, **options)(function)
+        else:
+            worker.handler(QUEUE, **options)(function)
+
+    def numbers(self):
+        return [number for number, _ in self.written]
+
+
+@pytest.fixture
+def writer():
+    writer = SlowWriter()
+    yield writer
+    writer.may_end.set()
+
+
+@pytest.mark.parametrize("way", ["in_thread", "to_thread", "in_executor", "bulk", "bulk_to_thread"])
+async def test_a_timed_out_thread_writes_before_its_retry_and_the_next_job_of_its_group(client, writer, way):
+    await client.define_queue(QUEUE, {"strict_order": True})
+    await send(client, "ada", "ada", "bob")
+    worker = Worker(client)
+    with ThreadPoolExecutor() as executor:
+        writer.declare(worker, way, executor)
+        async with at_work(worker):
+            await until(lambda: 2 in writer.numbers())  # in the only slot
+            await asyncio.sleep(0.2)
+            assert set(writer.numbers()) == {2}
+            writer.may_end.set()
+            await until(lambda: 1 in writer.numbers())
+    assert [each for each in writer.written if each[0] != 2][:2] == [(0, 0), (0, 1)]
+
+
+@pytest.mark.parametrize("way", ["in_thread", "to_thread", "bulk"])
+@pytest.mark.parametrize(
+    ("limits", "group"),
+    [({}, "ada"), ({"max_leased": 2}, None), ({"max_leased_per_group": 2}, "ada"), (GROUP_LOCK, None)],
+)
+async def test_without_a_lock_the_retry_runs_beside_the_thread(client, writer, way, limits, group):
+    await client.define_queue(QUEUE, limits)
+    await send(client, group)
+    worker = Worker(client)
+    writer.declare(worker, way, None)
+    async with at_work(worker):
+        await until(lambda: writer.written)
+    assert writer.written[0] != (0, 0)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_a_lock_does_not_wait_for_the_thread_of_a_job_that_has_timed_out_with_it(client, writer, is_async):
+    async def hang_in_loop(delivery: Delivery) -> None:
+        if delivery.body and not delivery.failures:
+            await asyncio.Event().wait()
+        await asyncio.to_thread(writer.write, delivery)
+
+    def hang_in_thread(delivery: Delivery) -> None:
+        while delivery.body and not delivery.failures and not delivery.lost:
+            writer.may_end.wait(0.01)
+        writer.write(delivery)
+
+    await client.define_queue(QUEUE, GROUP_LOCK)
+    await send(client, "ada", "bob")
+    worker = Worker(client, timeout_seconds=0.2, backoff_seconds=0)
+    worker.handler(QUEUE)(hang_in_loop if is_async else hang_in_thread)
+    async with at_work(worker):
+        await until(lambda: worker.counts.ended[QUEUE, "acked"])
+    assert set(writer.numbers()) == {1}
+
+
+@pytest.mark.parametrize("has_middleware", [False, True])
+async def test_the_lock_lasts_until_flasks_teardown_has_ended(client, writer, has_middleware, monkeypatch, caplog):
+    monkeypatch.setattr(supervisor, "CLEAN_UP_SECONDS", 0.01)
+    app, worker = flask.Flask("shop"), Worker(client, timeout_seconds=0.2, backoff_seconds=0)
+    app.teardown_appcontext(lambda _: "delivery" in flask.g and writer.write(flask.g.delivery))
+
+    @worker.handler(QUEUE)
+    def book(delivery: Delivery) -> None:
+        flask.g.delivery = delivery
+
+    if has_middleware:
+        worker.middleware(lambda _, proceed: proceed())
+
+    await client.define_queue(QUEUE, {"max_leased": 1})
+    await send(client, None)
+    with app.app_context():
+        async with at_work(worker):
+            await until(lambda: "keeps its lock" in caplog.text)
+            await asyncio.sleep(0.2)
+            assert not writer.written
+            writer.may_end.set()
+            await until(lambda: len(writer.written) >= 2)
+
+
+@each_kind
+async def test_flasks_teardown_gets_an_error_if_the_function_returns_after_its_timeout(client, writer, is_bulk):
+    app, worker, errors = flask.Flask("shop"), Worker(client, timeout_seconds=0.1, retries=0), []
+    app.teardown_appcontext(errors.append)
+
+    def transfer(_: list[int]) -> None:
+        writer.may_end.wait(60)
+
+    (worker.bulk_handler(QUEUE, size=1) if is_bulk else worker.handler(QUEUE))(transfer)
+    await client.enqueue(QUEUE, [NewMessage(body=1 if is_bulk else [1])])
+    with app.app_context():
+        async with at_work(worker):
+            await until(lambda: worker.counts.ended)
+            writer.may_end.set()
+            await until(lambda: errors)
+    assert "its job has timed out" in str(errors[0])
+
+
+# In virtual time, where a task that ignores its cancellation stands for a thread
+
+
+class Stubborn:
+    """The first attempt of message N takes `seconds[N]`, whatever the worker does. Other attempts take no time."""
+
+    def __init__(self, client, seconds, is_bulk=False, *, failures=0, size=1, **options):
+        self.worker, self._seconds, self._failures = Worker(client), seconds, failures
+        #: The number, group, start and end of each attempt.
+        self.runs = []
+
+        async def one(delivery: Delivery) -> None:
+            await self._work([delivery])
+
+        async def many(_numbers: list[int], deliveries: list[Delivery]) -> None:
+            await self._work(deliveries)
+
+        options = {"timeout_seconds": TIMEOUT_SECONDS, "backoff_seconds": 0, "concurrency": 1} | options
+        if is_bulk:
+            self.worker.bulk_handler(QUEUE, size=size, **options)(many)
+        else:
+            self.worker.handler(QUEUE, **options)(one)
+
+    async def _work(self, deliveries):
+        end = now() + max(self._seconds.get(each.body, 0) * (each.failures == self._failures) for each in deliveries)
+        self.runs += [(each.body, each.group, now(), end) for each in deliveries]
+        while now() < end:
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(end - now())
+
+    def starts(self, number):
+        return [start for each, _, start, _ in self.runs if each == number]
+
+
+@each_kind
+@with_memory_node
+async def test_a_lock_ends_after_ten_minutes_and_the_job_is_retried(client, is_bulk, caplog):
+    await client.define_queue(QUEUE, {"strict_order": True})
+    await send(client, "ada", "ada")
+    program = Stubborn(client, {0: 700}, is_bulk)
+    async with at_work(program.worker):
+        await asyncio.sleep(710)
+    assert [number for number, *_ in program.runs] == [0, 0, 1]
+    assert program.starts(0)[1] == pytest.approx(ABANDONED_AT + CANCELLED_SECONDS_MAX, abs=1)
+    assert "gives up its lock" in caplog.text
+
+
+@each_kind
+@with_memory_node
+async def test_a_limit_that_is_set_while_the_job_runs_is_a_lock(client, is_bulk):
+    await send(client, None)
+    program = Stubborn(client, {0: 60}, is_bulk)
+    async with at_work(program.worker):
+        await asyncio.sleep(1)
+        await client.define_queue(QUEUE, {"max_leased": 1})
+        await asyncio.sleep(70)
+    assert program.starts(0)[1] == pytest.approx(60, abs=1)
+
+
+@each_kind
+@pytest.mark.parametrize("cancelled_at", [8, 12, 30])
+@with_memory_node
+async def test_a_cancelled_job_keeps_its_lock_and_counts_no_failure(client, is_bulk, cancelled_at):
+    await client.define_queue(QUEUE, GROUP_LOCK)
+    first, _ = await send(client, "ada", "ada")
+    program = Stubborn(client, {0: 60}, is_bulk)
+    program.worker._bindings[0].handlers[0].is_interruptible = False  # like a thread
+    async with at_work(program.worker):
+        await asyncio.sleep(cancelled_at)
+        await client.cancel_message(QUEUE, first)
+        await asyncio.sleep(70)
+    assert program.starts(1) == [pytest.approx(60, abs=1)]
+    assert len(program.starts(0)) == 1
+    assert not (await client.stats(QUEUE))["totals"]["nacked"]
+
+
+@each_kind
+@with_memory_node
+async def test_an_operator_can_end_the_lock(client, is_bulk, caplog):
+    await client.define_queue(QUEUE, GROUP_LOCK)
+    first, _ = await send(client, "ada", "ada")
+    program = Stubborn(client, {0: 100}, is_bulk)
+    async with at_work(program.worker):
+        await asyncio.sleep(30)
+        await client.end_leases(QUEUE, ids=[first])
+        await asyncio.sleep(120)
+    assert program.starts(0)[1] == pytest.approx(30, abs=1)
+    assert "gives up its lock" not in caplog.text
+
+
+@each_kind
+@with_memory_node
+async def test_a_stopping_worker_fails_the_job_at_once(client, is_bulk):
+    await client.define_queue(QUEUE, GROUP_LOCK)
+    await send(client, "ada")
+    program = Stubborn(client, {0: 100}, is_bulk, retries=0, dead_letter_queue="dead")
+    async with at_work(program.worker):
+        await asyncio.sleep(30)
+    assert now() < 31
+    [dead] = (await client.peek("dead")).messages
+    assert "TimeoutError" in dead.dead_letter.reason
+    await asyncio.sleep(100)
+
+
+@each_kind
+@with_memory_node
+async def test_many_locks_leave_the_slot_to_other_groups(client, is_bulk, monkeypatch):
+    monkeypatch.setattr(run_loop, "SETTLING_MAX", 2)
+    await client.define_queue(QUEUE, GROUP_LOCK)
+    await send(client, *"abcdefg")
+    program = Stubborn(client, dict.fromkeys(range(6), 200), is_bulk, circuit_breaker_seconds=1)
+    async with at_work(program.worker):
+        await asyncio.sleep(300)
+    assert program.starts(6)[0] < 7 * ABANDONED_AT
+
+
+@with_memory_node
+async def test_a_list_that_keeps_a_lock_is_not_split_and_its_other_messages_are_retried_at_once(client):
+    await client.define_queue(QUEUE, GROUP_LOCK)
+    await send(client, "ada", None)
+    program = Stubborn(client, {0: 60}, is_bulk=True, size=2)
+    async with at_work(program.worker):
+        await asyncio.sleep(70)
+    assert [program.starts(number)[1] for number in (0, 1)] == pytest.approx([60, ABANDONED_AT], abs=1)
+
+
+@each_kind
+@with_memory_node
+async def test_a_lone_attempt_that_keeps_its_lock_does_not_stop_the_worker(client, is_bulk):
+    await client.define_queue(QUEUE, GROUP_LOCK)
+    await send(client, "ada")
+    await crash(client, 2)
+    program = Stubborn(client, {0: 200}, is_bulk, failures=2, retries=1, dead_letter_queue="dead")
+    async with at_work(program.worker):
+        await asyncio.sleep(1)
+        await client.enqueue(QUEUE, [NewMessage(body=1, group="bob")])
+        await asyncio.sleep(210)
+    assert program.starts(1)[0] - program.starts(0)[0] == pytest.approx(ABANDONED_AT, abs=1)
+
+
+@with_memory_node
+async def test_a_suspect_does_not_wait_for_a_lock(client):
+    await client.define_queue(QUEUE, GROUP_LOCK)
+    await send(client, "ada")
+    program = Stubborn(client, {0: 200}, retries=1, dead_letter_queue="dead")
+    async with at_work(program.worker):
+        await asyncio.sleep(1)  # the only slot is taken
+        await client.enqueue(QUEUE, [NewMessage(body=1, group="bob")])
+        await crash(client, 2)
+        await asyncio.sleep(210)
+    assert program.starts(1)[0] < ABANDONED_AT + 5
+
+
+@settings(max_examples=12)
+@given(
+    jobs=st.lists(st.tuples(st.sampled_from("ab"), st.sampled_from([0, 9, 12, 20, 45])), min_size=2, max_size=5),
+    limits=st.sampled_from([GROUP_LOCK, {"strict_order": True}, {"max_leased": 1}]),
+    is_bulk=st.booleans(),
+)
+def test_no_two_jobs_share_a_lock_and_all_are_done(jobs, limits, is_bulk):
+    @with_memory_node
+    async def run(client):
+        await client.define_queue(QUEUE, limits)
+        await send(client, *(group for group, _ in jobs))
+        program = Stubborn(client, dict(enumerate(seconds for _, seconds in jobs)), is_bulk, concurrency=3)
+        async with at_work(program.worker):
+            while program.worker.counts.ended[QUEUE, "acked"] < len(jobs):
+                await asyncio.sleep(5)
+
+        free_at = {}
+        for _, group, start, end in program.runs:
+            lock = None if "max_leased" in limits else group
+            assert start >= free_at.get(lock, 0)
+            free_at[lock] = end
+
+    run()
