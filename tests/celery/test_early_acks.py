@@ -12,7 +12,7 @@ from celery.exceptions import Ignore, Reject, Retry, Terminated, WorkerLostError
 from celery.worker import state
 from celery.worker.request import Request
 
-from raftq.requests import STARTED_ONCE
+from raftq.queues.features.single_starts import REASON
 from tests.celery.helpers import PausedPool, finish_settlements, receive
 
 
@@ -171,7 +171,7 @@ def test_the_start_is_recorded_although_the_ack_waits_for_the_end_of_the_task(si
     monkeypatch.setattr("celery.worker.request.trace_task_ret", trace)
     with next_request(task, on_ack=Mock()) as request:
         request.execute_using_pool(solo.TaskPool())
-    assert reasons(site) == [STARTED_ONCE]
+    assert reasons(site) == [REASON.removeprefix("rejected: ")]
 
 
 @pytest.mark.parametrize("kind", [solo.TaskPool, thread.TaskPool])

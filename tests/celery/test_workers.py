@@ -11,7 +11,7 @@ import pytest
 from raftq.bench.cluster import LOG_FILE, running_process
 from raftq.celery import declare
 from raftq.node.local.polling import wait_until
-from raftq.requests import STARTED_ONCE
+from raftq.queues.features.single_starts import REASON
 
 pytestmark = [pytest.mark.extended, pytest.mark.real_node]
 
@@ -109,7 +109,7 @@ def test_the_running_task_of_a_killed_worker_becomes_a_dead_letter(site, start, 
     site.client.end_leases("celery", ids=[task.id])
 
     [letter] = site.client.peek("celery.dead").messages
-    assert (site.tasks(), letter.dead_letter.reason) == ([], f"rejected: {STARTED_ONCE}")
+    assert (site.tasks(), letter.dead_letter.reason) == ([], REASON)
 
 
 @pytest.mark.parametrize("pool", ["prefork", "solo", "gevent"])  # a thread cannot be interrupted

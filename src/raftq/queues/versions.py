@@ -312,3 +312,6 @@ FULL_DEAD_LETTERS: Final = 27
 ADOPTED_GROUPS: Final = 27
 #: Workers declare the settings that their code needs.
 DECLARED_SETTINGS: Final = 27
+
+#: An extension with `NOT_STARTED` withdraws `STARTED_ONCE`, and such a dead letter says that its job may not have run.
+WITHDRAWN_STARTS: Final = 27

@@ -6,6 +6,7 @@ import pytest
 
 from raftq import Refused
 from raftq.queues import message_format
+from raftq.queues.features.single_starts import REASON
 from raftq.requests import STARTED_ONCE
 from tests.cli.queue_copy_helpers import as_command_of_0_10
 from tests.cli.repairs_helpers import TOOLS, site  # noqa: F401 - a fixture
@@ -35,7 +36,7 @@ async def test_a_started_job_returns_as_one_dead_letter_and_another_leased_job_i
 
     assert [ended.json["left_out"][kind]["count"] for kind in ("started", "lease")] == [1, 1]
     assert origins(site, "jobs") == [None]
-    assert origins(site, "jobs.dead") == [("default/jobs", f"rejected: {STARTED_ONCE}")]
+    assert origins(site, "jobs.dead") == [("default/jobs", REASON)]
 
 
 async def test_a_restore_leaves_no_dead_letter_of_a_job_that_is_still_running(site):

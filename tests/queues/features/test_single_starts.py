@@ -7,7 +7,7 @@ from raftq.queues import message_format, versions
 from raftq.queues.features.single_starts import REASON, STARTED
 from raftq.queues.replies import QueueReady
 from raftq.replication.commands import Incarnate, Void
-from raftq.requests import STARTED_ONCE
+from raftq.requests import NOT_STARTED, NOT_STARTED_VERSION, STARTED_ONCE
 from tests.queues.conftest import QUEUE
 
 DEAD = f"{QUEUE}.dead"
@@ -124,3 +124,52 @@ def test_the_reason_has_no_special_meaning_before_its_version(driver):
     expire(driver)
 
     assert (driver.info().ready, driver.keys(STARTED)) == (3, [])
+
+
+def extend(driver, receipts, reason):
+    driver.do(c.ExtendWithReason(*receipts, reason=reason))
+    driver.restart()
+
+
+@pytest.mark.parametrize("end", ENDS)
+def test_a_job_whose_start_is_withdrawn_returns_to_its_queue(driver, end):
+    receipts = start_one_of_three(driver)
+    extend(driver, receipts, NOT_STARTED)
+    assert not driver.keys(STARTED)
+
+    ENDS[end](driver, receipts)
+    assert (len(stored(driver, QUEUE)), stored(driver, DEAD)) == (3, {})
+
+
+def test_a_withdrawal_leaves_the_other_jobs_started_and_a_later_record_counts(driver):
+    queue, number, [slots] = receipts = start_one_of_three(driver)
+    extend(driver, receipts, STARTED_ONCE)
+    extend(driver, (queue, number, [c.Slots(slots.lease_id, [0, 1])]), NOT_STARTED)
+    extend(driver, (queue, number, [c.Slots(slots.lease_id, [1])]), STARTED_ONCE)
+    expire(driver)
+
+    assert stored(driver, DEAD) == dict.fromkeys([b"started", b"after"], REASON)
+    assert "not at all" in REASON
+
+
+def test_the_late_withdrawal_of_an_earlier_lease_changes_nothing(driver):
+    driver.enqueue(b"job")
+    receipts = []
+    for _ in range(2):
+        expire(driver)
+        leased = driver.lease()
+        receipts.append((QUEUE, leased.queue_number, [c.Slots(leased.lease_id, [0])]))
+    extend(driver, receipts[1], STARTED_ONCE)
+    extend(driver, receipts[0], NOT_STARTED)
+    expire(driver)
+
+    assert stored(driver, DEAD) == {b"job": REASON}
+
+
+@pytest.mark.machine_version(versions.WITHDRAWN_STARTS - 1)
+def test_before_its_version_a_withdrawal_has_no_effect_and_the_reason_is_the_workers(driver):
+    extend(driver, start_one_of_three(driver), NOT_STARTED)
+    expire(driver)
+
+    assert stored(driver, DEAD) == {b"started": f"rejected: {STARTED_ONCE}"}
+    assert NOT_STARTED_VERSION == versions.WITHDRAWN_STARTS

@@ -12,7 +12,7 @@ from raftq.queues.features.copy_records import IDENTITY_BYTES
 from raftq.queues.features.replace_keys import FirstEnqueue
 from raftq.queues.replies import Leased
 from raftq.replication.commands import Incarnate, SetVersion, Void
-from raftq.requests import STARTED_ONCE
+from raftq.requests import NOT_STARTED, STARTED_ONCE
 
 QUEUE = "default/a"
 _ENDS = ("ack", "nack", "release", "pause", "reject", "transaction", "expiry", "restore", "lift", "move", "purge")
@@ -30,7 +30,7 @@ class SingleStartRules(RuleBasedStateMachine):
     @rule(seed=st.integers(0, 1_000), steps=st.just(2))
     def leases_of_started_jobs_end(self: Any, seed: int, steps: int) -> None:
         random = Random(seed)
-        self.do(SetVersion(versions.SINGLE_STARTS))
+        self.do(SetVersion(random.choice([versions.SINGLE_STARTS, versions.WITHDRAWN_STARTS])))
         limits = {"max_failures": random.choice([None, 1, 2]), "max_leased_per_group": random.choice([None, 1])}
         self.do(c.DefineQueue(QUEUE, c.QueueSettings(**limits)))
 
@@ -44,6 +44,9 @@ class SingleStartRules(RuleBasedStateMachine):
             started = [c.Slots(leased.lease_id, random.sample(range(4), 3))]
             for reason in (STARTED_ONCE, "another reason"):
                 self.do(c.ExtendWithReason(QUEUE, leased.queue_number, started, 500, reason=reason))
+            for reason in random.choice([[], [NOT_STARTED], [NOT_STARTED], [NOT_STARTED, STARTED_ONCE]]):
+                slots = [c.Slots(leased.lease_id, random.sample(range(4), 2))]
+                self.do(c.ExtendWithReason(QUEUE, leased.queue_number, slots, 500, reason=reason))
             if random.random() < 0.3:
                 self.do(c.CancelMessage(QUEUE, leased.queue_number, leased.ranges[0].priority, leased.ranges[0].first))
             self.do(c.Enqueue(QUEUE, [_part(random, 0)]))  # it may replace a started job

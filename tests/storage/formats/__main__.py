@@ -134,7 +134,7 @@ from raftq.replication.clock_and_io_providers import Dependencies
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest, Void
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica_config import ReplicaConfig
-from raftq.requests import DIED_ALONE, STARTED_ONCE
+from raftq.requests import DIED_ALONE, NOT_STARTED, STARTED_ONCE
 from raftq.storage import digest, snapshot
 from raftq.storage.environment import Environment
 from raftq.storage.write_overlay import Overlay
@@ -219,6 +219,7 @@ class Story:
         await self._kept_lone_attempt()
         await self._expiry_reason()
         await self._single_starts()
+        await self._withdrawn_starts()
         await self._full_dead_letters()
         await self._paused_groups()
         await self._stopped_groups()
@@ -963,6 +964,16 @@ class Story:
         options = [AppliedOption(_raw(commands.CopiedProgress(b"1")))]
         copy = name, [_part("copy")], RequestKey("started", MINUTE_MS), False, options, origins, name, True, originals
         await self._do(commands.EnqueueStartedRepair(*copy, [0]))
+
+    async def _withdrawn_starts(self) -> None:
+        """Two jobs whose starts are recorded and withdrawn. One is released, and the other is recorded again."""
+        name = "default/refunds"
+        await self._do(Enqueue(name, [_part("released", "running")]))
+        leased = await self._do(Lease(name, 2))
+        queue = name, leased.queue_number
+        for reason, slots in (STARTED_ONCE, [0, 1]), (NOT_STARTED, [0, 1]), (STARTED_ONCE, [1]):
+            await self._do(ExtendWithReason(*queue, [Slots(leased.lease_id, slots)], 20 * MINUTE_MS, reason=reason))
+        await self._do(commands.Release(*queue, [Slots(leased.lease_id, [0])]))
 
     async def _full_dead_letters(self) -> None:
         """A queue that refuses its producer, and takes what running jobs send."""

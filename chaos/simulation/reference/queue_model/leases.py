@@ -23,7 +23,7 @@ from raftq.queues.commands import Ack, Extend, Lease, Nack, QueueSettings, Rejec
 from raftq.queues.features.message_history import Cancel
 from raftq.queues.replies import DONE, GONE, Leased, Refused, Reply, Settled
 from raftq.replication.state_machine import Meta
-from raftq.requests import STARTED_ONCE
+from raftq.requests import NOT_STARTED, STARTED_ONCE
 
 #: Settling command -> the outcome that it records in the message history.
 _OUTCOMES: Final = {Ack: "acked", Nack: "failed", commands.Release: "released", Reject: "rejected"}
@@ -206,7 +206,10 @@ def _settle_started(command: Nack | commands.Release, queue: Queue, message: Mes
 
 
 def dead_letter_started(model: ModelState, meta: Meta, queue: Queue, started: list[Message]) -> None:
-    dead_letter(model, meta, queue, started, f"rejected: {STARTED_ONCE}")
+    reason = STARTED_ONCE
+    if model.version >= versions.WITHDRAWN_STARTS:
+        reason = "its worker died or lost its lease, and it may have run fully, partly, or not at all"
+    dead_letter(model, meta, queue, started, f"rejected: {reason}")
 
 
 def _settle_one(model: ModelState, meta: Meta, command: Any, queue: Queue, message: Message, result: bytes) -> bool:
@@ -262,6 +265,8 @@ def extend_leases(model: ModelState, meta: Meta, command: Extend, queue: Queue) 
             reason = getattr(command, "reason", "")
             if reason == STARTED_ONCE and model.version >= versions.SINGLE_STARTS:
                 slot.has_started = True
+            elif reason == NOT_STARTED and model.version >= versions.WITHDRAWN_STARTS:
+                slot.has_started = False
             else:
                 slot.expiry_reason = reason or slot.expiry_reason
         # A lease also remembers its messages that were already settled, for example to answer a repeated ack. Each

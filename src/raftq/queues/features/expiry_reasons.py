@@ -13,7 +13,7 @@ from raftq.queues.hooks import AttemptOutcome, Feature
 from raftq.queues.records import MessageRange, QueueRecord
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
-from raftq.requests import STARTED_ONCE
+from raftq.requests import NOT_STARTED, STARTED_ONCE
 
 #: Position of a leased message -> the reason, in UTF-8.
 EXPIRY_REASON = keys.table(b"\xd3", cleanup_order=211)
@@ -23,8 +23,8 @@ class ExtendWithReason(results.ExtendAndReport, tag=158):
     """An extension that also sets the nack reason that the messages get if this lease expires."""
 
     since = versions.EXPIRY_REASONS
-    #: At most `REASON_BYTES_MAX` bytes. If empty, the stored reason stays unchanged. For `STARTED_ONCE`, see
-    #: `single_starts`.
+    #: At most `REASON_BYTES_MAX` bytes. If empty, the stored reason stays unchanged. For `STARTED_ONCE` and
+    #: `NOT_STARTED`, see `single_starts`.
     reason: str = ""
 
 
@@ -98,11 +98,14 @@ def extend(state: State, meta: Meta, command: ExtendWithReason) -> tuple[leases.
     assert queue is not None, command
 
     is_single_start = command.reason == STARTED_ONCE and state.cluster.version >= versions.SINGLE_STARTS
+    is_withdrawal = command.reason == NOT_STARTED and state.cluster.version >= versions.WITHDRAWN_STARTS
     for receipts in command.leases:
         if (lease := leases.find(state, queue, command.queue_number, receipts)) is not None:
             for _, message_range, number in records.unsettled_slots(lease, leases.bits_of(receipts.slots, lease.count)):
                 if is_single_start:
                     state.component(SingleStarts).mark(queue, message_range.priority, number)
+                elif is_withdrawal:
+                    state.component(SingleStarts).unmark(queue, message_range.priority, number)
                 else:
                     reasons.put(queue, message_range.priority, number, command.reason)
     return reply, effects

@@ -4,6 +4,9 @@ The worker says so in an extension whose `expiry_reason` is `STARTED_ONCE`. If t
 knows how much of the job is done. So the message becomes a dead letter, unless it was cancelled or replaced. The same
 holds for its copy in a move, an undo or a restore.
 
+A worker may send that extension before the job's turn. If it then does not start the job, it withdraws the record with
+`NOT_STARTED`, and the lease is like any other again.
+
 Owns the table STARTED. Invariant: a message with a record there is leased, and never becomes ready or delayed.
 """
 
@@ -11,7 +14,7 @@ from collections.abc import Iterator
 from itertools import groupby
 from typing import Final, override
 
-from raftq.queues import keys, retries
+from raftq.queues import keys, retries, versions
 from raftq.queues.command_base import ready_effects
 from raftq.queues.features import results
 from raftq.queues.hooks import AttemptOutcome, Feature
@@ -24,7 +27,9 @@ from raftq.requests import STARTED_ONCE
 STARTED: Final = keys.table(b"\xd4", cleanup_order=212)
 _MARK: Final = b"\x01"
 #: The reason of the dead letters.
-REASON: Final = f"rejected: {STARTED_ONCE}"
+REASON: Final = "rejected: its worker died or lost its lease, and it may have run fully, partly, or not at all"
+#: Their reason before `versions.WITHDRAWN_STARTS`.
+_OLD_REASON: Final = f"rejected: {STARTED_ONCE}"
 
 
 def has_started(state: State, position: MessagePosition) -> bool:
@@ -49,6 +54,11 @@ class SingleStarts(Feature):
         if queue.number not in self._queues:
             self._queues.add(queue.number)
             self._state.hooks.by_queue.pop(queue.number, None)
+
+    def unmark(self, queue: QueueRecord, priority: int, number: int) -> None:
+        key = keys.position_key(STARTED, queue.number, priority, number)
+        if self._txn.get(key) is not None:
+            self._delete(queue, [key])
 
     @override
     def find_started(self, queue: QueueRecord, ranges: list[MessageRange]) -> list[MessageRange]:
@@ -99,7 +109,9 @@ class SingleStarts(Feature):
         if not self._targets:
             state.hooks.pending_after_command.append(self)
         self._targets.setdefault(target.number, (target, target.leasable))
-        retries.dead_letter(state, meta, queue, ranges, REASON, target)
+
+        reason = REASON if state.cluster.version >= versions.WITHDRAWN_STARTS else _OLD_REASON
+        retries.dead_letter(state, meta, queue, ranges, reason, target)
 
     @override
     def after_command(self, meta: Meta) -> Iterator[QueueRecord]:
@@ -109,7 +121,9 @@ class SingleStarts(Feature):
 
     @override
     def on_free(self, queue: QueueRecord, message_range: MessageRange) -> None:
-        found = self._keys(queue, message_range)
+        self._delete(queue, self._keys(queue, message_range))
+
+    def _delete(self, queue: QueueRecord, found: list[bytes]) -> None:
         for key in found:
             self._txn.delete(key)
 
