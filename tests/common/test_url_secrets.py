@@ -3,7 +3,7 @@
 import json
 import string
 import traceback
-from http.client import InvalidURL
+from http.client import HTTPConnection, InvalidURL
 from unittest.mock import Mock
 from urllib.parse import quote, urlsplit
 from urllib.request import urlopen
@@ -53,6 +53,12 @@ from raftq.common.urls import node_urls
         ("NonHttpUrlClientError: shop:{}@example.org:80/", "hunter2"),
         ('invalid percent-encoded token: "{}"', "hunter%z"),
         ("failed to resolve host '{}@db'", "hunter2"),
+        ("404 for url: https://example.org/services/T01AB2CD3EF/B04GH5IJ6KL/qZxT{}", "bWnRkLpVmYcHdGsJfAeU"),
+        ("https://example.org/api/webhooks/112233445566778899/Kp3_{}?wait=true", "vR8mZq1LtY6wNc4-Hb9X"),
+        ("https://example.org/IncomingWebhook/0f1e{0}/0f1e{0}, retrying", "2d3c4b5a69788796"),
+        ("Max retries exceeded with url: /hooks/x7k2{} (Caused by a timeout)", "m9q4w1e8r5t3y6u0i2o4p8"),
+        ("after connection broken by 'NewConnectionError()': /hooks/x7k2{}", "m9q4w1e8r5t3y6u0i2o4p8"),
+        ('http://example.org:80 "POST /hooks/x7k2{} HTTP/1.1" 501', "m9q4w1e8r5t3y6u0i2o4p8"),
     ],
     ids=lambda text: text[:30],
 )
@@ -81,6 +87,11 @@ def test_only_the_secret_is_hidden(template: str, secret: str) -> None:
         "https://example.org:8443|ada@example.org",
         "cache miss [key=user:42] [routing_key=orders.eu,status=500]",
         "cache[key]=rows[key==wanted]; rows[(a>1)&key==3]",
+        "404 for url: https://example.org/v2/orders/3f2b8c1e-7a4d-4e9b-8c2f-1d5e6a7b8c9d/items/12345678901234567890123",
+        "404 for url: https://example.org/commits/9c1f4e7a2b8d3056c7e9f1a4b6d8e0c2a5b7d9f1/hooks/7/deliveries",
+        "Max retries exceeded with url: /notebooks/QuarterlyVATReport2026Q4.xlsx (Caused by a proxy)",
+        "https://example.org/hooks/7?order=01JH8Z5Q3KXW7N2M9R4T6V8YBC s3://media/3f2b8c1e7a4d4e9b8c2f1d5e6a7b8c9d.pdf",
+        'File "/srv/shop/webhooks/customer_subscription_updated.py", line 7',
     ],
 )
 def test_a_text_without_a_secret_stays_as_it_is(text: str) -> None:
@@ -96,6 +107,35 @@ def test_a_text_without_a_secret_stays_as_it_is(text: str) -> None:
 def test_an_escaped_secret_is_hidden_in_any_text(before: str, after: str, secret: str, template: str) -> None:
     url = template.format(quote(f"{secret}0", safe=""))
     assert f" {template.format('***')} " in without_secrets(f"{before} {url} {after}")
+
+
+NAMES = st.text(string.ascii_letters + string.digits + "-_", min_size=20, max_size=70)
+
+
+@given(
+    before=st.text(string.printable),
+    after=st.text(string.printable),
+    host=st.sampled_from(["https://example.org", "url: ", '"POST ']),
+    webhook=st.sampled_from(["/hook/", "/api/Webhooks/1/", "/services/T01/B01/", "/triggers/T01/7/"]),
+    secret=NAMES,
+)
+def test_the_secret_of_a_webhook_is_hidden_in_any_text(
+    before: str, after: str, host: str, webhook: str, secret: str
+) -> None:
+    hidden = without_secrets(f"{before} {host}{webhook}{secret} {after}")
+    assert f" {host}{webhook}{secret[:4]}*** " in hidden
+
+
+@given(st.lists(NAMES.filter(lambda name: "hook" not in name.lower()), max_size=4).map("/".join))
+def test_other_paths_stay_readable_beside_a_webhook(path: str) -> None:
+    text = f"https://example.org/hooks/7 https://example.org/{path}"
+    assert without_secrets(text) == text
+
+
+def test_the_webhook_that_urllib_refuses_for_its_line_break_is_hidden() -> None:
+    with pytest.raises(InvalidURL) as opening:
+        HTTPConnection("127.0.0.1").putrequest("POST", f"/hooks/{'SECRET' * 4}\n")
+    assert "'/hooks/SECR***\\n'" in without_secrets(str(opening.value))
 
 
 @given(st.lists(st.sampled_from([*'a1:/@?&=#"\\ \n,.', "://", "?key=", "http://a:", "Invalid port: '"])).map("".join))
@@ -118,6 +158,10 @@ def test_a_line_of_json_stays_valid(text: str) -> None:
         ("", "failed to resolve host 'a"),
         ("Failed to parse: '", "a"),
         ("NonHttpUrlClientError: a:", "a:"),
+        ("hook/ ", "://a:"),
+        ("hook/ ://", "a"),
+        ("://", "/hook"),
+        ("/services/T", "A"),
     ],
 )
 def test_a_large_text_takes_linear_time(start: str, repeated: str) -> None:
@@ -151,9 +195,10 @@ def searched_as_a_whole(text: str) -> str:
     """Apply each pattern to the whole text, without hints and blocks."""
     patterns = [url_secrets._TOKEN, url_secrets._PASSWORD, url_secrets._PIECE]
     patterns += [url_secrets._BAD_NUMBER] * bool(url_secrets._BAD_PORT.search(text))
-    for pattern in [*patterns, url_secrets._PARAMETER]:
-        text = pattern.sub(lambda found: f"{found[1] or found[2]}***", text)
-    return text
+    for pattern in patterns:
+        text = pattern.sub(url_secrets._masked, text)
+    text = url_secrets._PATH.sub(url_secrets._without_webhook_secret, text)
+    return url_secrets._PARAMETER.sub(url_secrets._masked, text)
 
 
 SECRET_TEXTS = [
@@ -161,6 +206,7 @@ SECRET_TEXTS = [
     "postgres://shop:Q7/Q7Q7@db/shop",
     f"https://{'Q7' * 10}@github.com/",
     f"https://api.telegram.org/bot1:{'Q7' * 10}/send",
+    f"with url: /hooks/abcd{'Q7' * 10}",
     "/a?api_key=Q7Q7Q7&amp;auth[Token]=Q7Q7",
     "/a%3Fauth%5Bpasswd%5d%3dQ7Q7",
     "nonnumeric port: 'Q7Q7'",

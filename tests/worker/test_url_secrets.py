@@ -6,7 +6,11 @@ import json
 import logging
 import traceback
 
+import aiohttp
+import httpx2
 import pytest
+import requests
+import urllib3
 
 from raftq import AsyncClient, Patience, RaftqError, Reject, Worker
 from raftq.cli.workers.log_formats import set_format
@@ -90,6 +94,58 @@ def test_the_recorder_stores_a_failure_without_secrets():
         job = fetch.enqueue()
         recorder.work(worker, follow_failures=True)
         assert job.status().reason.endswith(HIDDEN)
+
+
+async def stored_failure(client, function):
+    worker = Worker(client, retries=0, dead_letter_queue="dead")
+    await worker.task(name="post")(function).aenqueue()
+    await drain(worker)
+    [texts] = await failures(client)
+    return "\n".join(texts)
+
+
+WEBHOOK = f"http://127.0.0.1:1/services/T01AB2CD3EF/B04GH5IJ6KL/qZxT{'SECRET' * 4}"
+
+
+def post_with_requests():
+    with requests.Session() as session:
+        session.trust_env = False
+        session.mount("http://", requests.adapters.HTTPAdapter(max_retries=urllib3.Retry(1)))
+        session.post(WEBHOOK)
+
+
+def post_with_httpx():
+    httpx2.Response(404, request=httpx2.Request("POST", WEBHOOK)).raise_for_status()
+
+
+async def post_with_aiohttp():
+    async with aiohttp.request("POST", WEBHOOK.replace("http", "ftp")):
+        pass
+
+
+@pytest.mark.parametrize("post", [post_with_requests, post_with_httpx, post_with_aiohttp])
+async def test_the_secret_of_a_webhook_is_neither_stored_nor_logged(client, post, caplog):
+    stored = await stored_failure(client, post)
+    assert "/B04GH5IJ6KL/qZxT***" in stored
+    assert "SECRET" not in stored + url_secrets.without_secrets(" ".join(caplog.messages))
+
+
+@pytest.mark.parametrize(("wrapper", "shown"), [("Invalid port: 'SECRET'", "***"), ("no quantity", "SECRET")])
+async def test_a_cause_hides_its_number_only_if_that_was_taken_for_a_port(client, wrapper, shown):
+    def parse():
+        try:
+            int("SECRET")
+        except ValueError as error:
+            raise ValueError(wrapper) from error
+
+    def fetch():
+        try:
+            parse()
+        except ValueError as error:
+            raise OSError("cannot fetch") from error
+
+    stored = await stored_failure(client, fetch)
+    assert stored.endswith(f"Caused by ValueError: invalid literal for int() with base 10: '{shown}'")
 
 
 @pytest.mark.parametrize("log_format", ["text", "json"])

@@ -5,7 +5,7 @@ it to a body or a result. The command also imports this module on a Python that 
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 MASK = "***"
@@ -88,6 +88,29 @@ _PARAMETER_HINT = re.compile(
 #: No match of _TOKEN, _PASSWORD or _PARAMETER contains a space or a double quote, so none crosses the end of a block.
 _BLOCK = re.compile(r'.{1,1024}[^\s"]*', re.DOTALL)
 _REST_OF_WORD = re.compile(r'[^\s"]*')
+#: What precedes the secret in the path of a webhook. It begins with a slash, so that the search is fast.
+_WEBHOOK = re.compile(
+    r"""
+    /(?:
+        (?<=(?i:hook)/) | (?<=(?i:hooks)/)
+        | (?:services|triggers|workflows)/T[A-Z\d]+/                    # a team of Slack
+    )
+    """,
+    re.VERBOSE,
+)
+_PATH = re.compile(
+    r"""
+    (
+        ://[^\s/"'\\]*
+        | url:\  | \)':\  | "(?:GET|HEAD|POST|PUT|PATCH|DELETE)\        # urllib3: an error, a retry and a request line
+        | control\ characters\.\ '                                      # urllib
+    )
+    (/[^\s?\#"'\\]*)
+    """,
+    re.VERBOSE,
+)
+#: The first characters stay, so that people can tell their webhooks apart.
+_LONG_NAME = re.compile(r"([\w-]{4})[\w-]{16,}", re.ASCII)
 #: `start_without_secrets` ends with the word that passes this length.
 START_CHARACTERS = 8192
 
@@ -96,7 +119,7 @@ _NEXT_URL = re.compile(r",(?=\s*\w+://)")
 
 
 def without_secrets(text: str) -> str:
-    """Hide the password of each URL in the text, and the values of query parameters such as `api_key` and `token`."""
+    """Hide the password of each URL in the text, the secret of a webhook, and parameters such as `api_key`."""
     return _hide(text, text)
 
 
@@ -115,7 +138,22 @@ def _hide(text: str, whole_text: str) -> str:
         text = _PIECE.sub(_masked, text)
     if _BAD_NUMBER.search(text) and _BAD_PORT.search(whole_text):  # the cause of that error repeats the piece
         text = _BAD_NUMBER.sub(_masked, text)
+    if _WEBHOOK.search(text):
+        text = _PATH.sub(_without_webhook_secret, text)
     return _hide_in_blocks(_PARAMETER, _may_have_parameter, text)
+
+
+def _without_webhook_secret(found: re.Match[str]) -> str:
+    before, path = found.groups()
+    start = webhook.end() if (webhook := _WEBHOOK.search(path)) else len(path)
+    return before + path[:start] + _LONG_NAME.sub(_masked, path[start:])
+
+
+def cause_without_port(cause: str, wrappers: Iterable[str]) -> str:
+    """Hide a password that was taken for a port, in the text of a cause. Only the errors around it show what it is."""
+    if _BAD_NUMBER.search(cause) and any(map(_BAD_PORT.search, wrappers)):
+        return _BAD_NUMBER.sub(_masked, cause)
+    return cause
 
 
 def _hide_in_blocks(pattern: re.Pattern[str], may_match: Callable[[str], bool], text: str) -> str:

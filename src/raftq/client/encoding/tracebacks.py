@@ -11,7 +11,8 @@ from traceback import walk_tb
 from types import FrameType, TracebackType
 from typing import NamedTuple
 
-from raftq.client.errors import one_line
+from raftq.client.errors import one_line, text_of
+from raftq.common.url_secrets import cause_without_port
 from raftq.requests import TRACEBACK_BYTES_MAX
 
 FRAMES_MAX = 3
@@ -71,7 +72,7 @@ def cause_of(error: BaseException | None) -> str | None:
 
         raising_frame = list(walk_tb(link.__traceback__))[-1:]
         if frames_of(raising_frame):
-            cause = one_line(link.__cause__)
+            cause = cause_without_port(one_line(link.__cause__), map(text_of, _chain(error)))
     return cause
 
 
