@@ -288,6 +288,14 @@ async def test_a_command_sees_one_namespace(raftq: Raftq) -> None:
     assert [queue["name"] for queue in (await raftq("queues", "list", "--json")).json["queues"]] == ["jobs"]
 
 
+async def test_a_command_without_a_namespace_ignores_the_variable(
+    raftq: Raftq, caplog: pytest.LogCaptureFixture
+) -> None:
+    raftq.environment["RAFTQ_NAMESPACE"] = "billing"
+    assert (await raftq("tokens", "list")).code == 0
+    assert "RAFTQ_NAMESPACE" not in caplog.text
+
+
 @pytest.mark.parametrize(
     ("arguments", "code", "line"),
     [

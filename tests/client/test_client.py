@@ -1,15 +1,21 @@
 """Every operation, against the real front end and state machine."""
 
 import asyncio
+import os
 from datetime import UTC, datetime
 
 import pydantic
 import pytest
 
+from raftq.cli.workers.environ_fallbacks import environ_fallbacks
 from raftq.client.client import AsyncClient
+from raftq.client.connection import environment
 from raftq.client.errors import NotFound
 from raftq.client.models import NewMessage
+from raftq.client.sync import Client
 from tests.client.fake_nodes import Node, client_of
+
+TOKEN = f"rq_{'0' * 12}_{'a' * 43}"
 
 
 async def test_enqueue_lease_ack(client: AsyncClient) -> None:
@@ -172,9 +178,34 @@ async def test_define_warns_of_the_settings_that_it_resets_without_being_told(cl
     assert "not given: dedup_window_seconds (was 0.0), dead_letter_queue (was 'dead'). To keep" in caplog.text
 
 
-def test_a_client_with_a_url_warns_once_that_it_ignores_the_namespace_variable(monkeypatch, caplog):
-    monkeypatch.setenv("RAFTQ_NAMESPACE", "ignored-staging")
-    assert [AsyncClient().namespace, AsyncClient("http://x", namespace="a").namespace] == ["ignored-staging", "a"]
-    assert "RAFTQ_NAMESPACE" not in caplog.text
-    assert [AsyncClient("http://x").namespace for _ in range(2)] == [None, None]
-    assert caplog.text.count("ignores RAFTQ_NAMESPACE=ignored-staging") == 1
+@pytest.mark.parametrize("named", ["", "http://localhost:7701/", "b:1,https://shop:secret@127.0.0.1:7701"])
+@pytest.mark.parametrize("kind", [AsyncClient, Client])
+def test_a_client_with_a_url_refuses_to_miss_the_namespace_of_its_workers(monkeypatch, kind, named):
+    monkeypatch.setenv("RAFTQ_NAMESPACE", "staging")
+    monkeypatch.setenv("RAFTQ_URL", named)
+    with pytest.raises(ValueError, match="pass namespace='staging' or namespace='default'"):
+        kind("http://127.0.0.1:7701")
+
+    assert AsyncClient().namespace == "staging"
+    assert AsyncClient("http://127.0.0.1:7701", namespace="default").namespace == "default"
+    monkeypatch.setenv("RAFTQ_NAMESPACE", "default")
+    assert AsyncClient("http://127.0.0.1:7701").namespace is None
+
+
+@pytest.mark.parametrize(("named", "token"), [("http://y", None), ("no URL", None), ("http://x", TOKEN)])
+def test_a_client_with_a_token_or_of_other_nodes_only_warns_of_the_namespace(monkeypatch, caplog, named, token):
+    monkeypatch.setattr(environment._log, "_warned", set())
+    monkeypatch.setenv("RAFTQ_NAMESPACE", "staging")
+    monkeypatch.setenv("RAFTQ_URL", named)
+    assert [AsyncClient("http://x", token=token).namespace for _ in range(2)] == [None, None]
+    assert caplog.text.count("ignores RAFTQ_NAMESPACE=staging") == 1
+
+
+def test_the_check_of_the_namespace_leaves_the_choice_of_the_cluster_to_a_later_env_file(monkeypatch):
+    monkeypatch.setenv("RAFTQ_NAMESPACE", "staging")
+    monkeypatch.delenv("RAFTQ_URL", raising=False)
+    with environ_fallbacks({"RAFTQ_URL": "http://local"}):
+        AsyncClient("http://x", token=TOKEN)
+        with pytest.raises(ValueError, match="RAFTQ_NAMESPACE"):
+            AsyncClient("http://x")
+    assert "RAFTQ_URL" not in os.environ

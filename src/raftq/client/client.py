@@ -74,7 +74,8 @@ class AsyncClient(Operations):
             read at the first operation, for all arguments that are not given. Without RAFTQ_URL, the URL is
             http://127.0.0.1:7701. If that node is down and there is no token, the client tries the other nodes of
             `raftq up`.
-        namespace: The namespace to use. The default is the token's namespace, or else `default`.
+        namespace: The namespace to use. The default is the token's namespace, or else `default`. With
+            `urls` and no `token`, it is required if RAFTQ_NAMESPACE names another namespace for these nodes.
         patience: The timeouts of operations.
         transport: A replacement for the HTTP layer, for tests.
         token: Sent only to these nodes, and to nodes that they list as members of their cluster.
@@ -92,6 +93,9 @@ class AsyncClient(Operations):
         async with AsyncClient() as client:
             await client.queue("mails").enqueue({"to": "ada"})
     """
+
+    #: A command reads RAFTQ_NAMESPACE itself, if it concerns a namespace.
+    _is_of_command = False
 
     def __init__(
         self,
@@ -119,8 +123,8 @@ class AsyncClient(Operations):
         self._loop = EventLoopBinding(self._on_new_loop)
         if urls is not None:
             self._caller  # noqa: B018 - it raises errors of the arguments
-            if namespace is None:
-                environment.warn_of_ignored_namespace()
+            if namespace is None and not self._is_of_command:
+                environment.check_ignored_namespace(urls, has_token=token is not None)
         else:
             AiohttpTransport(ca_file=ca_file)  # it imports aiohttp, and raises errors of the CA file
             if token is not None:

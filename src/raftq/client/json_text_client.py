@@ -24,6 +24,8 @@ JSON = "application/json"
 class JsonTextClient(AsyncClient):
     """Accepts `JsonText` as a message body, and returns all bodies other than strings and bytes as `JsonText`."""
 
+    _is_of_command = True
+
     async def _exchange[T](self, request: ApiRequest, kind: type[T], value: Any = None) -> T:
         if value is not None:
             try:

@@ -15,7 +15,7 @@ from weakref import WeakSet
 from raftq.client.connection.event_loop_binding import delaying_forks
 from raftq.client.log import Log
 from raftq.common import units
-from raftq.common.urls import DEFAULT_URL, node_urls
+from raftq.common.urls import DEFAULT_URL, local_address, node_urls
 
 #: In these variables, `raftq worker` offers the cluster in ./data to the application and to its child processes.
 LOCAL_URL_VARIABLE = "_RAFTQ_LOCAL_URL"
@@ -130,10 +130,29 @@ def _urls_in_cluster_file() -> list[str]:
     return []
 
 
-def warn_of_ignored_namespace() -> None:
-    """Call this for a client that was given URLs, but no namespace."""
-    if (namespace := default_namespace()) not in (None, "default"):
-        _log.warning_once(
-            f"a client with a URL ignores RAFTQ_NAMESPACE={namespace}, unlike a Worker with a URL: pass "
-            f"namespace={namespace!r}, or leave out the URL and set RAFTQ_URL"
-        )
+def check_ignored_namespace(own_urls: str | Sequence[str], *, has_token: bool) -> None:
+    """Call this for a client that was given URLs, but no namespace. Raises ValueError if it would miss the workers."""
+    if (namespace := default_namespace()) in (None, "default"):
+        return
+
+    problem = (
+        f"a client with a URL ignores RAFTQ_NAMESPACE={namespace}, unlike a Worker with a URL: pass "
+        f"namespace={namespace!r} or namespace='default', or leave out the URL and set RAFTQ_URL"
+    )
+    # A token may name the same namespace, and another URL may belong to another cluster.
+    if not has_token and not _names_other_nodes(own_urls):
+        raise ValueError(problem)
+    _log.warning_once(problem)
+
+
+def _names_other_nodes(own_urls: str | Sequence[str]) -> bool:
+    """Return whether RAFTQ_URL is set, and has none of these nodes."""
+    # While `raftq worker` imports a program, reading the missing variable would choose the cluster in ./data.
+    if "RAFTQ_URL" not in os.environ or not os.environ["RAFTQ_URL"]:
+        return False
+
+    try:
+        named = node_urls(os.environ["RAFTQ_URL"])
+    except ValueError:
+        return True
+    return set(map(local_address, named)).isdisjoint(map(local_address, node_urls(own_urls)))
