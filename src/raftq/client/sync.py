@@ -119,7 +119,8 @@ class Client(SyncClient[AsyncClient]):
             read at the first operation, for all arguments that are not given. Without RAFTQ_URL, the URL is
             http://127.0.0.1:7701. If that node is down and there is no token, the client tries the other nodes of
             `raftq up`.
-        namespace: The namespace to use. The default is the token's namespace, or else `default`.
+        namespace: The namespace to use. The default is the token's namespace, or else `default`. With
+            `urls` and no `token`, it is required if RAFTQ_NAMESPACE names another namespace for these nodes.
         patience: The timeouts of operations.
         transport: A replacement for the HTTP layer, for tests.
         token: Sent only to these nodes, and to nodes that they list as members of their cluster.
