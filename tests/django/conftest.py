@@ -63,11 +63,16 @@ def run(client: Client) -> Run:
 
 
 @pytest.fixture
-def shop(client, monkeypatch):
+def shop_codec():
+    return REVERSED
+
+
+@pytest.fixture
+def shop(client, monkeypatch, shop_codec):
     """The project's RAFTQ_WORKER, with the task `note`."""
     from tests.django import tasks
 
-    worker, seen = Worker(codec=REVERSED), []
+    worker, seen = Worker(codec=shop_codec), []
 
     @worker.task
     def note(text: str):

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.extended
 BIN = Path(sys.executable).parent
 PAGE = (blocks.ROOT / "docs/integrations/django.md").read_text(encoding="utf-8")
 ALL_BLOCKS = [block.text for block in blocks.of(blocks.ROOT / "docs/integrations/django.md")]
-WORKER_BLOCKS, BLOCKS = ALL_BLOCKS[:6], ALL_BLOCKS[6:]
+WORKER_BLOCKS, BLOCKS = ALL_BLOCKS[:7], ALL_BLOCKS[7:]
 
 
 class Project:
@@ -120,14 +120,14 @@ def test_views_enqueue_for_the_handlers_of_a_worker(project: Project) -> None:
 
 
 def test_one_setting_runs_the_tasks_of_all_apps_and_views_also_in_processes(raftq_server, tmp_path):
-    settings, jobs, tasks, view, commands, lookup = WORKER_BLOCKS
+    settings, jobs, tasks, view, commands, lookup, ledger = WORKER_BLOCKS
     project = Project(tmp_path, raftq_server.url)
     project.run("django-admin startproject mysite . && mkdir accounts")
     files = {
         "mysite/settings.py": f"{settings}INSTALLED_APPS += ['accounts']",
         "mysite/jobs.py": jobs,
         "mysite/urls.py": "from mysite.jobs import worker\n@worker.task\ndef of_view(): print('of a view')",
-        "accounts/tasks.py": tasks,
+        "accounts/tasks.py": tasks + ledger,
         "view.py": f"{view}from mysite.urls import of_view\nof_view.enqueue()",
         "lookup.py": lookup.replace("wait_seconds=5", "wait_seconds=60"),
     }
@@ -146,6 +146,9 @@ def test_one_setting_runs_the_tasks_of_all_apps_and_views_also_in_processes(raft
             assert project.run("python manage.py shell < lookup.py").splitlines()[-1] == "cancelled: True"
         finally:
             worker.terminate()
+
+    project.run("""python manage.py shell -c "from accounts.tasks import post; post.enqueue('ada', 500)" """)
+    assert project.run(f"{work} --until-empty") == "ada 500\n"
 
 
 def test_each_option_is_in_the_page() -> None:

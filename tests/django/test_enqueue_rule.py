@@ -1,13 +1,12 @@
 """In a transaction, the enqueue of any task or handler follows the transaction, or raises before anything is sent."""
 
 import asyncio
-from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from contextlib import ExitStack, nullcontext
 from functools import partial
 from itertools import count
 from types import SimpleNamespace
 
 import pytest
-from asgiref.sync import async_to_sync
 from django.conf import settings
 from django.db import IntegrityError, connection, transaction
 from django.db.transaction import TransactionManagementError
@@ -22,6 +21,7 @@ from raftq.django.commit_callbacks import after_commit
 from raftq.testing import Recorder
 from raftq.worker.enqueuing.worker_client import WorkerClient
 from tests.django.conftest import REVERSED
+from tests.django.helpers import awaiting, in_a_test_case, rolled_back
 
 
 @pytest.fixture
@@ -57,13 +57,6 @@ def no_outbox(request, app, monkeypatch):
         yield
 
 
-def awaiting(method):
-    async def call(argument):
-        return await method(argument)
-
-    return async_to_sync(call)
-
-
 WAYS = {
     "task": lambda app, text: app.note.enqueue(text),
     "awaited task": lambda app, text: awaiting(app.note.aenqueue)(text),
@@ -77,22 +70,6 @@ WAYS = {
     "many for an async handler": lambda app, text: app.mail.enqueue_many([text])[0],
     "asyncio.run": lambda app, text: asyncio.run(app.book.aenqueue(text)),
 }
-
-
-@contextmanager
-def rolled_back():
-    with suppress(KeyError), transaction.atomic():
-        yield
-        raise KeyError
-
-
-@contextmanager
-def in_a_test_case():
-    blocks = TestCase._enter_atomics()
-    try:
-        yield
-    finally:
-        TestCase._rollback_atomics(blocks)
 
 
 def test_a_call_is_sent_if_and_only_if_its_transaction_commits_and_has_no_id(app, client):

@@ -24,10 +24,6 @@ if TYPE_CHECKING:  # only programs with tasks need it
     from raftq.worker.tasks.definition import TaskDefinition
 
 
-WITHOUT_OUTBOX = (
-    "To send it at once, write task.using(outbox=False).enqueue(...), or enqueue it in transaction.on_commit()"
-)
-
 _MESSAGE_ID = re.compile(r"[0-9]+-[0-9]-[0-9]+")
 
 #: The names of other task libraries, and of futures -> what to write instead.
@@ -356,15 +352,17 @@ def _has_left(error: Refused) -> bool:
 
 
 class UnsentJob(TaskJob[Any]):
-    """A call that waits in the outbox for the commit. Only the cluster knows its id, and whether it is a duplicate."""
+    """A call that waits in the outbox. Only the cluster knows its id, and whether it is a duplicate."""
 
     def __init__(self, queue: str) -> None:
         self.queue = queue
 
     def _refuse(self) -> NoReturn:
         raise RuntimeError(
-            "the job has no id, since it was enqueued in a transaction. To find it later, give it your own id with "
-            f"task.using(external_id=...), and call task.job_by_external_id(...). {WITHOUT_OUTBOX}"
+            "the job has no id, since it takes the outbox: it was enqueued in a transaction, or its task has "
+            "strict_order. To find it later, give it your own id with task.using(external_id=...), and call "
+            "task.job_by_external_id(...). To send it at once, write task.using(outbox=False).enqueue(...). Without "
+            "strict_order, you can also enqueue it in transaction.on_commit()"
         )
 
     id = duplicate = cast("Any", property(_refuse))

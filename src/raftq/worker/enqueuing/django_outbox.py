@@ -1,5 +1,7 @@
 """In a Django transaction, a call of a task or a handler waits in the outbox, or raises before anything is sent.
 
+With `strict_order`, a call outside a transaction takes the outbox too, so that it overtakes no row.
+
 `django_threads.py` finds the transaction. The app `raftq.django` provides the outbox, as a `Project`.
 """
 
@@ -23,8 +25,8 @@ _SET_UP_OUTBOX = (
     "RAFTQ_WORKER"
 )
 _GROUP_PROBLEM = (
-    "a later call of its group could overtake it in the outbox. To keep the order, send all calls of that group with "
-    "outbox.enqueue(connection, message), also those outside a transaction"
+    "a later call of its group could overtake it in the outbox. To keep the order, declare strict_order=True. If the "
+    "order does not matter, write outbox.enqueue(connection, message)"
 )
 
 _log = Log("raftq.worker")
@@ -45,6 +47,8 @@ class Project(Protocol):
 
     def store(self, messages: Sequence[NextMessage], transactions: Sequence[Any]) -> bool: ...
 
+    def store_in_order(self, messages: Sequence[NextMessage], is_in_loop: bool) -> bool: ...
+
     def before_run(self, worker: Any) -> None: ...
 
     def check_relay(self, database: str, access: Mapping[str, Any]) -> None: ...
@@ -55,8 +59,9 @@ class UnsentMessage:
 
     def _refuse(self, _field: str = "") -> NoReturn:
         raise RuntimeError(
-            "the message has no id, since it was enqueued in a transaction. Enqueue it in transaction.on_commit(). To "
-            "send it at once, even if a rollback follows, write @worker.handler(..., outbox=False)"
+            "the message has no id, since it takes the outbox: it was enqueued in a transaction, or its handler has "
+            "strict_order. Without strict_order, enqueue it in transaction.on_commit(). To send it at once, even if a "
+            "rollback follows, write @worker.handler(..., outbox=False)"
         )
 
     id = duplicate = property(_refuse)
@@ -98,9 +103,13 @@ def store(project: Project | None, client: Any, submission: Submission) -> bool:
 
     follow = partial(_follow_or_log, project, client, submission)
     is_stored = django_threads.call_in_transaction(follow, has_outbox=_has_outbox(project))
-    if not is_stored:
-        _warn_of_autocommit_setting()
-    return is_stored
+    if is_stored:
+        return True
+
+    _warn_of_autocommit_setting()
+    if project is None or not _keeps_order(project, client, submission):
+        return False
+    return django_threads.call_with_queries(partial(project.store_in_order, submission.messages))
 
 
 async def astore(project: Project | None, client: Any, submission: Submission) -> bool:
@@ -111,9 +120,18 @@ async def astore(project: Project | None, client: Any, submission: Submission) -
     follow = partial(_follow_or_log, project, client, submission)
     has_app = project is not None
     is_stored = await django_threads.acall_in_transaction(follow, has_app=has_app, has_outbox=_has_outbox(project))
-    if not is_stored:
-        _warn_of_autocommit_setting()
-    return is_stored
+    if is_stored:
+        return True
+
+    _warn_of_autocommit_setting()
+    if project is None or not _keeps_order(project, client, submission):
+        return False
+    return await django_threads.acall_with_queries(partial(project.store_in_order, submission.messages))
+
+
+def _keeps_order(project: Project, client: Any, submission: Submission) -> bool:
+    """Return whether all calls of this task or handler take the outbox."""
+    return submission.is_strict and project.has_worker() and project.relays_for(client)
 
 
 def _has_outbox(project: Project | None) -> bool:
@@ -133,6 +151,8 @@ def _follow(project: Project | None, client: Any, submission: Submission, transa
     messages = submission.messages
     is_task = submission.task is not None
     if project is not None and is_task and project.owns(client):
+        return project.store(messages, transactions)
+    if project is not None and _keeps_order(project, client, submission):
         return project.store(messages, transactions)
 
     # Only the program's own `atomic()` counts: a test never commits, and a script without autocommit may not.

@@ -66,6 +66,30 @@ async def acall_in_transaction(store: Store, *, has_app: bool, has_outbox: bool)
     return storing is not None and await asyncio.wrap_future(storing)
 
 
+def call_with_queries(store: Callable[[bool], bool]) -> bool:
+    """Call `store` where Django allows queries. Its argument says whether it blocks an event loop."""
+    loop = asyncio._get_running_loop()
+    asyncio._set_running_loop(None)
+    try:
+        return store(loop is not None)
+    finally:
+        asyncio._set_running_loop(loop)
+
+
+async def acall_with_queries(store: Callable[[bool], bool]) -> bool:
+    """Like `call_with_queries`, in the thread, and so on the connection, of Django's async queries."""
+    sync = imported("asgiref.sync")
+    if _is_within(sync.SyncToAsync.thread_handler):
+        return call_with_queries(store)
+    if getattr(sync.AsyncToSync.executors, "current", None) is None:
+        return bool(await sync.sync_to_async(store)(False))
+
+    storing = _in_waiting_thread(partial(store, False))
+    if storing is None:  # a background task has outlived the thread of its request
+        return call_with_queries(store)
+    return await asyncio.wrap_future(storing)
+
+
 def _may_have_transaction_elsewhere() -> bool:
     """Return False if it is known that the thread which runs this async code's queries has no transaction."""
     transactions = [connection for connection in django_connections.tracked() if _has_transaction(connection)]
@@ -141,9 +165,13 @@ def _has_transaction(connection: Any) -> bool:
         return connection.connection is not None and not connection.autocommit
 
     # With a recorder, code in a `TestCase` behaves as in production. Without one, no job may leave the test.
+    return not (is_recorded() and is_of_test_case(connection))
+
+
+def is_recorded() -> bool:
+    """Return whether a `Recorder` replaces the cluster."""
     testing = imported("raftq.testing.recorder")
-    is_recorded = testing is not None and testing.Recorder.running is not None
-    return not (is_recorded and is_of_test_case(connection))
+    return testing is not None and testing.Recorder.running is not None
 
 
 def is_of_test_case(connection: Any) -> bool:

@@ -78,6 +78,10 @@ class EnqueueTarget:
     def needs_groups(self) -> bool:
         return self.handler is not None and self.handler.declared_options.needs_groups
 
+    @cached_property
+    def is_strict(self) -> bool:
+        return self.handler is not None and bool(self.handler.declared_options.strict_order)
+
     def submission(self, bodies: tuple[Any, ...], options: dict[str, Any]) -> Submission:
         """Build the message for the arguments of `enqueue`.
 
@@ -85,7 +89,8 @@ class EnqueueTarget:
         """
         body = self._body("enqueue", bodies, options, Options)
         message = self._next_message(body=as_copied(body), **options)
-        return Submission(self.queue, [message], self.uses_outbox, option_names=("attributes", *options))
+        names = ("attributes", *options)
+        return Submission(self.queue, [message], self.uses_outbox, option_names=names, is_strict=self.is_strict)
 
     def bulk_submission(self, bodies: Iterable[Any], options: dict[str, Any]) -> Submission:
         """Like `submission`, for `enqueue_many`, with one message per body."""
@@ -100,7 +105,7 @@ class EnqueueTarget:
         # The bodies of a list cannot change in between, so they may share a model that can be dumped only once.
         with DumpingOnce() if isinstance(bodies, list | tuple) else nullcontext():
             messages = [self._copied_message(body, options) for body in bodies]
-        return Submission(self.queue, messages, self.uses_outbox, is_bulk=True, atomic=atomic)
+        return Submission(self.queue, messages, self.uses_outbox, is_bulk=True, atomic=atomic, is_strict=self.is_strict)
 
     def _copied_message(self, body: Any, options: dict[str, Any]) -> NextMessage:
         """Return a message with a copy of the body, since a generator may reuse its object for the next body."""

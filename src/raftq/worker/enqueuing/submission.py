@@ -22,6 +22,8 @@ class Submission(NamedTuple):
     atomic: bool = True
     #: The options that `Queue.enqueue` gets. A program's mock of it sees only those of a handler's call.
     option_names: tuple[str, ...] = tuple(Options.__annotations__)
+    #: True if the task or the handler declares `strict_order`.
+    is_strict: bool = False
 
     def send(self, client: Any) -> Any:
         """Return the response of a blocking client, or the coroutine of an async client."""

@@ -55,11 +55,18 @@ class TaskDefinition(NamedTuple):
         """Build the message for the arguments of `enqueue`. Raises TypeError or ValueError."""
         message = self.message(options, args, kwargs)
         check_sendable(message, message.queue)
-        return Submission(message.queue, [message], "outbox" not in options, self.name)
+        is_strict = self.has_queue_settings and self._is_strict(message.queue)
+        return Submission(message.queue, [message], "outbox" not in options, self.name, is_strict=is_strict)
 
     def bulk_submission(self, options: Mapping[str, Any], messages: Sequence[NextMessage], atomic: bool) -> Submission:
         queue = messages[0].queue if messages else self.queue_of(options)
-        return Submission(queue, messages, "outbox" not in options, self.name, is_bulk=True, atomic=atomic)
+        is_strict = self._is_strict(queue)
+        return Submission(
+            queue, messages, "outbox" not in options, self.name, is_bulk=True, atomic=atomic, is_strict=is_strict
+        )
+
+    def _is_strict(self, queue: str) -> bool:
+        return queue in self.handlers and bool(self.handlers[queue].declared_options.strict_order)
 
     def message(self, options: Mapping[str, Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NextMessage:
         if "dedup_until" in options and "dedup_id" not in options:
