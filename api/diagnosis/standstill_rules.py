@@ -34,7 +34,7 @@ _RESTARTS_MAX: Final = 1
 _HANGS: Final = frozenset({"long-lease", "blocked-group", "silent-worker"})
 _FAILURES: Final = frozenset({"failing-queue", "failing-group", "crash-loop", "release-loop"})
 #: These causes say why nothing finishes, and so take the place of the standstill.
-_SPECIFIC: Final = _HANGS | _FAILURES | {"no-consumer"}
+_SPECIFIC: Final = _HANGS | _FAILURES | {"no-consumer", "adoption"}
 #: These causes assume that jobs finish, and advise more workers.
 _SUPERSEDED: Final = frozenset({"long-wait", "slow-consumers", "starved-priority"})
 _RUNNING_HELP: Final = (

@@ -1,6 +1,6 @@
 """The route with which a worker declares the settings that its code needs, and learns whether it may take jobs."""
 
-from collections.abc import Iterable
+from collections.abc import Collection, Mapping
 from typing import Annotated, Final, Literal
 
 import msgspec
@@ -16,8 +16,9 @@ from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose
 from raftq.api.request.reads import linearizable_view, require_queue
 from raftq.api.routes.queues import describe_settings, settings_activity
+from raftq.api.trackers.waiting_workers import Wait
 from raftq.queues import commands, replies
-from raftq.queues.features.declarations import PER_GROUP
+from raftq.queues.features.declarations import PER_GROUP, Value
 from raftq.queues.features.groups.group_limits import LEASED_PER_GROUP_MAX
 from raftq.queues.features.queue_options import OPTIONS
 from raftq.queues.views.view import View
@@ -55,6 +56,18 @@ class DeclarationState(ResponseStruct):
     obstacle: Obstacle | None
 
 
+DeclaredState = Literal["declared", "overridden", "no_longer_declared"]
+
+
+class DeclaredValue(ResponseStruct):
+    """What the code of a worker has declared for one setting."""
+
+    value: bool | int | float
+    #: declared: the queue has this value from a running worker. overridden: it has an operator's value instead.
+    #: no_longer_declared: it still has this value, but no worker has declared that for 30 seconds.
+    state: DeclaredState
+
+
 DECLARE: Final = Schema(DeclareRequest)
 
 _FORBIDDEN: Final = Obstacle(
@@ -80,18 +93,21 @@ async def declare(ctx: RequestContext) -> Response:
     ctx.activity = RequestActivity("")
 
     view = await linearizable_view(ctx)
+    obstacle = _lack_of_means(ctx, view)
+    if view.settings(command.queue) is None:
+        _track(ctx, command, view.unset_settings(command), obstacle, queue_exists=False)
     require_queue(view, command.queue)
-    if obstacle := _lack_of_means(ctx, view):
-        return _respond(ctx, view, view.unset_settings(command), obstacle)
+    if obstacle is not None:
+        return _respond(ctx, view, command, view.unset_settings(command), obstacle)
 
     notes, changes = view.plan_declaration(command, ctx.node.replica.wall_ms())
     if not notes and not changes:
-        return _respond(ctx, view)
+        return _respond(ctx, view, command)
 
     obstacle = await _propose(ctx, view, command)
     view = await linearizable_view(ctx)
     changes = view.plan_declaration(command, ctx.node.replica.wall_ms()).changes
-    return _respond(ctx, view, view.unset_settings(command) if obstacle is None else changes, obstacle)
+    return _respond(ctx, view, command, view.unset_settings(command) if obstacle is None else changes, obstacle)
 
 
 def _command(queue: str, given: DeclareRequest) -> commands.DeclareSettings:
@@ -137,12 +153,78 @@ async def _propose(ctx: RequestContext, view: View, command: commands.DeclareSet
 
 
 def _respond(
-    ctx: RequestContext, view: View, missing: Iterable[str] = (), obstacle: Obstacle | None = None
+    ctx: RequestContext,
+    view: View,
+    command: commands.DeclareSettings,
+    missing: Collection[str] = (),
+    obstacle: Obstacle | None = None,
 ) -> Response:
     """`missing` has the stored names of the settings."""
+    settings = describe_settings(ctx, view)
+    _track(ctx, command, missing, obstacle, queue_exists=True)
+
     names = [setting_name(name) for name in missing]
-    return ctx.respond(DeclarationState(describe_settings(ctx, view), names, obstacle if names else None))
+    return ctx.respond(DeclarationState(settings, names, obstacle if names else None))
+
+
+def _track(
+    ctx: RequestContext,
+    command: commands.DeclareSettings,
+    missing: Collection[str],
+    obstacle: Obstacle | None,
+    *,
+    queue_exists: bool,
+) -> None:
+    """Tell the diagnosis whether the worker waits. `missing` has the stored names of the settings."""
+    tracker = ctx.shared.members.waiting_workers
+    values = command.values()
+    if command.strict_order:
+        del values[PER_GROUP]  # it is only implied
+    declared = as_settings(values)
+
+    if obstacle is None or not missing:
+        tracker.forget(command.queue, ctx.worker, declared)
+        return
+
+    wait = Wait(
+        queue=command.queue,
+        worker=ctx.worker,
+        declared=declared,
+        missing=[setting_name(name) for name in missing if name in values] or [PER_GROUP],
+        reason=obstacle.reason,
+        detail=obstacle.detail,
+        needs_person=obstacle.needs_person,
+    )
+    tracker.record(wait, queue_exists=queue_exists)
 
 
 def setting_name(stored_name: str) -> str:
     return stored_name if stored_name == PER_GROUP else OPTIONS[stored_name].setting
+
+
+def as_settings(values: Mapping[str, Value]) -> dict[str, bool | int | float]:
+    """Convert declared values from their stored names and units to those of the API."""
+    settings: dict[str, bool | int | float] = {}
+    for name, (number, *window_ms) in values.items():
+        is_switch = name != PER_GROUP and OPTIONS[name].default is False
+        settings[setting_name(name)] = bool(number) if is_switch else number
+        if window_ms:
+            settings["rate_seconds"] = window_ms[0] / 1000
+    return settings
+
+
+def describe_declarations(view: View, key: str, now_ms: int) -> dict[str, DeclaredValue]:
+    """Return the declarations that bear on the queue's settings. A rate and its window have one state."""
+    described = {}
+    for name, declared in view.declarations(view.names(key)[-1], now_ms).items():
+        state: DeclaredState
+        if declared.actual == declared.value:
+            state = "declared" if declared.holds else "no_longer_declared"
+        elif declared.holds:
+            state = "overridden"
+        else:
+            continue
+
+        settings = as_settings({name: declared.value})
+        described |= {setting: DeclaredValue(value, state) for setting, value in settings.items()}
+    return described

@@ -50,7 +50,7 @@ const holdsUp = (cause, part) => {
   if (cause.message === part.id || cause.type === "failing-queue") return true;
   if (part.state === "leased") return WORKER_CAUSES.has(cause.type) && cause.worker === part.worker;
   const hold = stoppingHold(part);
-  return hold ? hold.type === "paused" && ["paused", "timed-pause"].includes(cause.type) : ["no-consumer", "waiting-worker"].includes(cause.type);
+  return hold ? hold.type === "paused" && ["paused", "timed-pause"].includes(cause.type) : ["no-consumer", "waiting-worker", "adoption"].includes(cause.type);
 };
 
 /** Return the current causes of stuck work that hold up one of these parts, worst first. */

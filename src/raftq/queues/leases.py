@@ -47,7 +47,7 @@ WORKER_BYTES_MAX = 512
 #: Maximum size of the reason of a nack or a rejection.
 REASON_BYTES_MAX = 1024
 #: Refusal text for a lease that selects `groups` in a queue that does not limit groups.
-WITHOUT_GROUPS = "the queue has no max_leased_per_group: set it while the queue is empty"
+WITHOUT_GROUPS = "the queue has no max_leased_per_group: set it first"
 
 #: Result codes in `Settled.results`. GONE means that the lease has expired, or the message was settled in another way.
 DONE = 0

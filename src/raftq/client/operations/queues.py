@@ -135,6 +135,10 @@ class QueueOperations(BaseOperations):
         request = ApiRequest("POST", queue_path(queue, "/limits"), idempotent=True)
         return _as_state(await self._exchange(request, QueueDetails, dict(limits)))
 
+    async def _declarations(self, queue: str) -> dict[str, dict[str, Any]]:
+        """Return the `value` and the `state` of each setting that workers have declared. Older nodes list none."""
+        return dict((await self._get(queue_path(queue, "/limits"), dict[str, Any])).get("declarations", {}))
+
     async def _declare_settings(self, queue: str, settings: Mapping[str, Any]) -> dict[str, Any]:
         request = ApiRequest("POST", queue_path(queue, "/declaration"), idempotent=True, may_lack_route=True)
         return await self._exchange(request, dict[str, Any], dict(settings))

@@ -14,6 +14,8 @@ from raftq.queues.state import State
 NOTE_PREFIX: Final = "raftq.worker.declared."
 #: A declaration that no worker has renewed for this long yields to a looser one, and to the value `default`.
 HOLDS_MS: Final = 30_000
+#: A declaration with this time of renewal does not hold, whatever the lease time of its cluster is.
+NEVER_MS: Final = 10**15 - 1
 
 #: The only setting that can be declared and is no queue option.
 PER_GROUP: Final = "max_leased_per_group"
@@ -50,8 +52,10 @@ def read(state: State, key: str) -> dict[str, Declaration]:
     """Return the queue's declarations by the stored name of their setting."""
     if state.cluster.version < versions.DECLARED_SETTINGS:
         return {}
+    return parse(state.component(QueueMetadata).get(key))
 
-    notes = state.component(QueueMetadata).get(key)
+
+def parse(notes: Mapping[str, str]) -> dict[str, Declaration]:
     found = {}
     for name, form in _NOTES.items():
         if numbers := form.fullmatch(notes.get(NOTE_PREFIX + name, "")):
@@ -62,8 +66,11 @@ def read(state: State, key: str) -> dict[str, Declaration]:
 
 def store(state: State, key: str, values: Mapping[str, Value], lease_ms: int) -> None:
     table = state.component(QueueMetadata)
-    notes = {NOTE_PREFIX + name: " ".join(map(str, (*value, lease_ms))) for name, value in values.items()}
-    table.put(key, dict(sorted((table.get(key) | notes).items())))
+    table.put(key, dict(sorted((table.get(key) | as_notes(values, lease_ms)).items())))
+
+
+def as_notes(values: Mapping[str, Value], lease_ms: int) -> dict[str, str]:
+    return {NOTE_PREFIX + name: " ".join(map(str, (*value, lease_ms))) for name, value in values.items()}
 
 
 def holding(state: State, key: str) -> dict[str, Value]:

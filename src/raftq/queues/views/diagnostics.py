@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from raftq.queues import keys, message_format, records, retries
+from raftq.queues.features.groups import adoption
 from raftq.queues.features.groups.fair_subqueues import SUBQUEUE_ENTRY
 from raftq.queues.features.groups.group_limits import GroupLimits
 from raftq.queues.features.groups.group_pauses import Stop, paused_groups, stopped_groups
@@ -110,6 +111,8 @@ class QueueDiagnostics(NamedTuple):
     #: What the queue inherits, if it is an implicit dead-letter queue.
     inheritance: Inheritance | None = None
     stopped_groups: StoppedGroups | None = None
+    #: True while the queue sorts its messages into their groups, and delivers none.
+    is_adopting: bool = False
 
 
 def diagnose(
@@ -148,6 +151,7 @@ def diagnose(
         retries.dead_letter_key(state, queue.key, queue.settings),
         state.retentions.inherited.get(queue.key),
         _stopped_groups(state, queue),
+        adoption.is_running(queue),
     )
 
 
