@@ -2,9 +2,9 @@
 
 The first, lease time, is the clock that measures lease durations. It is the sum of the time that the leaders measured
 on their monotonic clocks while they led. So a jump of a wall clock neither shortens nor lengthens a lease, and time
-without a leader, or with a halted one, does not count. The second, wall time, is the median of a majority's wall
-clocks, and never goes back. After clocks that were ahead are corrected, wall time runs at half speed until the clocks
-have caught up with it. It does not follow clocks that jump far ahead, see `clock_jump`.
+without a leader, or with a halted or frozen one, does not count. The second, wall time, is the median of a majority's
+wall clocks, and never goes back. After clocks that were ahead are corrected, wall time runs at half speed until the
+clocks have caught up with it. It does not follow clocks that jump far ahead, see `clock_jump`.
 
 Invariant: neither time decreases from entry to entry, even across leaders, and wall time advances at least half as fast
 as lease time. A new leader continues from the timestamps of the last entry in its log, or from a later lease time that
@@ -37,6 +37,9 @@ _CONFIRM_SECONDS = 1.0
 _GAP_MAX = 0.9 * OFFSET_MS_MAX / 1000
 #: How long a leader that has just started waits for the remaining voters, before it follows clocks that are far ahead.
 _OTHER_VOTERS_SECONDS = 5.0
+#: A leader whose tick is later than this is frozen, so no worker can extend a lease. A shorter delay counts as lease
+#: time, or a node that is short of CPU time would slow down rate limits.
+FROZEN_SECONDS = 3.0
 
 
 class ClusterClock:
@@ -64,6 +67,8 @@ class ClusterClock:
         self._led_from_ms = 0
         self._since = 0.0
         self._ms_per_second = 1000
+        #: The monotonic time from which the lease clock stands still until the next tick. Never before `_since`.
+        self._frozen_at = float("inf")
         #: Number of clocks that make a majority. None while this node is not the leader.
         self._quorum: int | None = None
 
@@ -94,8 +99,7 @@ class ClusterClock:
         Otherwise leases would never expire if leaders changed quickly.
         """
         self._last = last
-        self._led_from_ms = max(last.lease_ms, self._leader_lease_ms)
-        self._since = self._monotonic()
+        self._set_lease_clock(max(last.lease_ms, self._leader_lease_ms), self._monotonic())
 
         self._quorum = quorum
         self._decided_ms = float("inf")
@@ -108,10 +112,23 @@ class ClusterClock:
         `since` is an earlier monotonic time from which on the change counts. Appended entries keep their time.
         """
         at = self._monotonic() if since is None else max(since, self._since)
-        lease_ms = self._led_from_ms + int((at - self._since) * self._ms_per_second)
-        self._led_from_ms = max(lease_ms, self._last.lease_ms)
-        self._since = at
+        self._set_lease_clock(max(self._lease_ms_at(at), self._last.lease_ms), at)
         self._ms_per_second = 0 if paused else 1000
+
+    def on_tick(self, now: float, next_tick_at: float) -> None:
+        """Called at each tick of this node, with monotonic times. The lease clock continues after a freeze."""
+        if now > self._frozen_at:
+            self._since += now - self._frozen_at
+        self._frozen_at = next_tick_at + FROZEN_SECONDS
+
+    def _set_lease_clock(self, lease_ms: int, at: float) -> None:
+        self._led_from_ms = lease_ms
+        self._since = at
+        self._frozen_at = max(self._frozen_at, at)
+
+    def _lease_ms_at(self, at: float) -> int:
+        """Leader: read the lease clock at a monotonic time. After a freeze, a request may come before the tick."""
+        return self._led_from_ms + int((min(at, self._frozen_at) - self._since) * self._ms_per_second)
 
     def own_wall_ms(self) -> int:
         return int(self._wall() * 1000)
@@ -220,7 +237,7 @@ class ClusterClock:
         self.offset_ms = own - median
         self._compared_at = monotonic
 
-        lease_ms = self._led_from_ms + int((monotonic - self._since) * self._ms_per_second)
+        lease_ms = self._lease_ms_at(monotonic)
         median_ms = int(monotonic * 1000 + median)
 
         if not -OFFSET_MS_MAX < median - self._decided_ms < OFFSET_MS_MAX:
@@ -254,7 +271,7 @@ class ClusterClock:
         """
         if self._quorum is None:
             return self._leader_lease_ms
-        return self._led_from_ms + int((self._monotonic() - self._since) * self._ms_per_second)
+        return self._lease_ms_at(self._monotonic())
 
     def _knows_quorum(self) -> bool:
         if self._quorum is None or len(self._follower_offsets) + 1 < self._quorum:

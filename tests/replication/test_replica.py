@@ -410,7 +410,27 @@ async def test_a_leader_with_a_wrong_clock_hands_over(tmp_path: Path) -> None:
         assert abs(committed.wall_ms - wall_time() * 1000) < 1000
 
 
-async def test_a_delay_ends_after_twice_its_time_while_corrected_clocks_catch_up(tmp_path: Path) -> None:
+async def test_a_freeze_of_the_leader_expires_no_lease_but_ends_a_delay(tmp_path: Path) -> None:
+    passed = 0.0
+    clocks = {"wall": lambda _: wall_time() + passed, "monotonic": lambda _: steady() + passed}
+    async with replicas(tmp_path, size=1, **clocks) as cluster:
+        replica = await cluster.leader()
+        await replica.propose(enqueue(b"job"))
+        await replica.propose(commands.Lease(QUEUE, 1, 900_000))
+        part = EnqueuePart(0, 1_000_000, message_format.pack([message_format.pack_message(b"later")]))
+        await replica.propose(Enqueue("default/delayed", [part]))
+
+        await until(lambda: replica._write_started_at is None)
+        passed = 2000.0
+        await until(lambda: replica.stale().ready("default/delayed") == 1)
+        await replica.propose(commands.Expire())
+        assert replica.stale().ready(QUEUE) == 0
+
+
+async def test_a_delay_ends_after_twice_its_time_while_corrected_clocks_catch_up(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftq.replication.raft.cluster_clock.FROZEN_SECONDS", 10_000)  # the steps are no freezes
     ahead, passed, looks = 3600.0, 0.0, 0
     clocks = {"wall": lambda _: wall_time() + passed + ahead, "monotonic": lambda _: steady() + passed}
     async with replicas(tmp_path, size=1, **clocks) as cluster:

@@ -1,9 +1,11 @@
 """Cluster time: lease time is the elapsed time of leaders, wall time the median of a majority of clocks."""
 
+from random import Random
+
 import pytest
 
 from raftq.replication.entries import Clocks
-from raftq.replication.raft.cluster_clock import ClusterClock
+from raftq.replication.raft.cluster_clock import FROZEN_SECONDS, ClusterClock
 from tests.replication.raft.helpers import Hands, wall_ms
 
 
@@ -346,3 +348,65 @@ def test_a_wrong_clock_is_noticed_although_heartbeats_are_rare() -> None:
         hands.pass_(2)
         clock.on_leader_time(wall_ms(hands, -3_600_000), 0)
     assert clock.is_skewed
+
+
+def lease_ms(clock: ClusterClock) -> int:
+    now = clock.now()
+    assert now is not None
+    return now.lease_ms
+
+
+def ticking_leader(hands: Hands) -> ClusterClock:
+    """Return a clock whose next tick is due in a second."""
+    clock = hands.clock()
+    clock.on_elected(Clocks(0, 0), quorum=1)
+    clock.on_tick(hands.monotonic, hands.monotonic + 1)
+    return clock
+
+
+@pytest.mark.parametrize(("gap_seconds", "counted_ms"), [(1, 1000), (2.5, 2500), (4, 4000), (3600, 4000)])
+def test_a_late_tick_counts_as_lease_time_but_a_freeze_does_not(gap_seconds: float, counted_ms: int) -> None:
+    hands = Hands()
+    clock = ticking_leader(hands)
+    hands.pass_(gap_seconds)
+    assert clock.now() == Clocks(counted_ms, wall_ms(hands)), "a request may come before the tick"
+    assert clock.for_followers()[0] == counted_ms
+
+    clock.on_tick(hands.monotonic, hands.monotonic + 1)
+    hands.pass_(1)
+    assert lease_ms(clock) == counted_ms + 1000
+
+
+def test_a_halt_counts_from_its_start_even_if_its_entry_has_blocked_the_leader() -> None:
+    hands = Hands()
+    clock = ticking_leader(hands)
+    began = hands.monotonic + 0.5
+    hands.pass_(60)
+    clock.pause_lease_time(paused=True, since=began)
+    clock.on_tick(hands.monotonic, hands.monotonic + 1)
+    clock.pause_lease_time(paused=False)
+    hands.pass_(1)
+    assert lease_ms(clock) == 1500
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_lease_time_is_the_elapsed_time_without_freezes_and_halts(seed: int) -> None:
+    random, hands = Random(seed), Hands()
+    clock = ticking_leader(hands)
+    expected, since_tick, is_halted = 0.0, 0.0, False
+    for _ in range(200):
+        seconds = random.choice([0.25, 1, 2.5, 60])
+        hands.pass_(seconds)
+        expected += 0 if is_halted else max(0, min(seconds, 1 + FROZEN_SECONDS - since_tick))
+        since_tick += seconds
+
+        match random.choice(["tick", "tick", "halt", "election", "request"]):
+            case "tick":
+                clock.on_tick(hands.monotonic, hands.monotonic + 1)
+                since_tick = 0
+            case "halt":
+                is_halted = not is_halted
+                clock.pause_lease_time(paused=is_halted)
+            case "election":
+                clock.on_elected(Clocks(lease_ms(clock), 0), quorum=1)
+        assert lease_ms(clock) == expected * 1000
