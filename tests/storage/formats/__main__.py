@@ -228,6 +228,7 @@ class Story:
         await self._rescheduled()
         await self._dropped_result()
         await self._deployed()
+        await self._declared()
         await self._linked_steps()
         await self._purged_chains()
         await self._cancelled_step()
@@ -387,6 +388,17 @@ class Story:
         await self._do(commands.LeaseUnfit(name, 1, None, request, 100, settle=True, replay_only=True))
         await self._do(DefineQueue(f"{name}-groups", QueueSettings(max_leased_per_group=1)))
         await self._do(commands.LeaseUnfit(f"{name}-groups", 1, None, request, groups=["ada"]))
+
+    async def _declared(self) -> None:
+        """Settings that workers have declared, for queues that had a backlog."""
+        for name in "default/declared-order", "default/declared-limits":
+            await self._do(DefineQueue(name, QueueSettings()))
+            messages = [message_format.pack_message(b"1", group=group) for group in (b"ada", b"", b"bob", b"ada")]
+            await self._do(Enqueue(name, [commands.EnqueuePart(0, None, message_format.pack(messages))]))
+
+        await self._do(commands.DeclareSettings("default/declared-order", strict_order=True, fair=True))
+        limits = {"max_leased": 5, "max_leased_per_group": 2, "rate": 100, "rate_ms": 65_000}
+        await self._do(commands.DeclareSettings("default/declared-limits", **limits))
 
     async def _retried_deletions(self) -> None:
         """Cached replies that have outlived their queue, topic, subscription and schedule."""
