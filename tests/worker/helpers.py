@@ -78,4 +78,10 @@ OPTION_VALUES = {
     "prefetch": 4,
     "lease_seconds": 11.0,
     "groups": ["ada"],
+    "strict_order": True,
+    "max_leased_per_group": 2,
+    "fair": True,
+    "max_leased": 3,
+    "rate_limit": 5,
+    "rate_seconds": 60.0,
 }

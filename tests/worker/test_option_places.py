@@ -16,7 +16,8 @@ OPTIONS = pytest.mark.parametrize("name", HandlerOptions._fields)
 #: Decorator -> its arguments that are no options, and the options that it refuses.
 DECORATORS = {
     "task": (
-        {"queue": "option-tasks", "name": "job", "priority": 1, "delay_seconds": 1, "expires_seconds": 9},
+        {"queue": "option-tasks", "name": "job", "priority": 1, "delay_seconds": 1, "expires_seconds": 9}
+        | {"group_by": "numbers"},
         {"kind", "groups"},
     ),
     "handler": ({"queue": "jobs", "outbox": False}, set()),
@@ -25,6 +26,10 @@ DECORATORS = {
         {"keep_log", "kind", "prefetch"},
     ),
 }
+
+
+def with_option(name):
+    return {name: OPTION_VALUES[name]} | ({"rate_limit": 5} if name == "rate_seconds" else {})
 
 
 def job(numbers: list[int]) -> None: ...
@@ -42,7 +47,9 @@ def test_each_parameter_of_a_decorator_is_an_option_or_its_own(decorator):
 def test_a_decorator_passes_an_option_to_its_handler_or_refuses_it(decorator, name):
     own, refused = DECORATORS[decorator]
     worker = Worker(dead_letter_queue="dead")
-    arguments = own | {name: OPTION_VALUES[name]}
+    arguments = own | with_option(name)
+    if name == "strict_order" and decorator == "task":
+        arguments |= {"priority": 0, "delay_seconds": 0}
     if name in refused:
         with pytest.raises(TypeError, match=name):
             getattr(worker, decorator)(**arguments)
@@ -63,7 +70,7 @@ def recorded_run(**options):
 
     with Recorder() as recorder, warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
-        fail.enqueue_many(range(6))
+        fail.enqueue_many(range(6), group="bob")
         recorder.work(worker, follow_failures=True, seconds=5)
     return attempts, recorder.messages, [str(each.message) for each in caught]
 
@@ -73,9 +80,10 @@ def test_the_recorder_follows_an_option_or_warns_of_it(name, caplog):
     # The recorder runs one job at a time, in the test's thread, without leases, and keeps all results.
     # Its jobs log to the test's own log.
     is_meaningless = name in {"concurrency", "process", "prefetch", "lease_seconds", "result_seconds", "keep_log"}
+    is_meaningless |= name in {"max_leased", "max_leased_per_group"}  # above 1, they limit only lists
     usual = recorded_run()
     caplog.clear()
-    has_effect = recorded_run(**{name: OPTION_VALUES[name]}) != usual or name in caplog.text
+    has_effect = recorded_run(**with_option(name)) != usual or name in caplog.text
     assert has_effect != is_meaningless
 
 

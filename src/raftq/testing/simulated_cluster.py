@@ -23,6 +23,7 @@ from raftq.testing.simulated_namespaces import Key, SimulatedNamespaces
 from raftq.testing.simulated_pauses import SimulatedPauses
 from raftq.testing.simulated_topics import SimulatedTopics
 from raftq.testing.unsimulated import Unsimulated
+from raftq.worker.declaring.declared_queue import missing_settings
 
 JobOutcome = Literal["acked", "cancelled", "lost"]
 
@@ -150,8 +151,12 @@ class SimulatedCluster:
             self.pauses.replace(queue, None, 0.0)
         settings = _with_strict_order(settings, self.settings.get(queue, {}))
         had_limit = bool(self.settings.get(queue, {}).get("max_leased_per_group"))
-        if had_limit != bool(settings.get("max_leased_per_group")) and self._has_messages(queue):
-            detail = "max_leased_per_group can be added or removed only while the queue is empty"
+        has_limit = bool(settings.get("max_leased_per_group"))
+        if had_limit and not has_limit and self._has_messages(queue):
+            detail = "max_leased_per_group can be removed only while the queue is empty"
+            self.unsimulated.refuse(f"the settings of {queue.name}", detail)
+        if has_limit and not had_limit and any(self.names.queue_of(job.message) == queue for job in self.leases):
+            detail = "max_leased_per_group can be added only while no message is leased"
             self.unsimulated.refuse(f"the settings of {queue.name}", detail)
         self.settings[queue] = dict(settings)
         if dead_letter_queue := settings.get("dead_letter_queue"):
@@ -169,6 +174,15 @@ class SimulatedCluster:
             settings["strict_order"] = bool(changes["strict_order"])
         settings = {name: value for name, value in settings.items() if value is not None}
         return self.define_queue(queue, settings, if_missing=False)
+
+    def declare_settings(self, queue: Key, declared: Mapping[str, Any]) -> None:
+        """Give the queue the settings that a worker's code declares. A value that the test has set wins."""
+        settings = self.settings.get(queue, {})
+        missing = {name: declared[name] for name in missing_settings(declared, settings)}
+        if "rate_limit" in missing:
+            missing["rate_seconds"] = declared["rate_seconds"]
+        if missing:
+            self.change_queue(queue, missing)
 
     def _has_messages(self, queue: Key) -> bool:
         messages = (job.message for job in self._jobs.values() if job.message.id not in self._final_states)

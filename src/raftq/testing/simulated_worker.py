@@ -178,14 +178,17 @@ class SimulatedWorker:
         if len(worker._on_start) + len(worker._on_stop) > 2 * len(worker._lifespans.runners):
             warn(["the hooks"], "the worker")
         for (queue, groups), handlers in self._handlers.items():
-            settings = self._jobs.settings.get(self._jobs.names.key(self._namespace, queue)) if groups else None
+            key = self._jobs.names.key(self._namespace, queue)
+            self._jobs.declare_settings(key, cast("Handler", handlers[0]).declared_options.queue_settings())
+
+            settings = self._jobs.settings.get(key) if groups else None
             if settings is not None and not settings.get("max_leased_per_group"):
                 self._jobs.unsimulated.refuse(f"a lease of groups from {queue}", "it has no max_leased_per_group")
             retries = queue_setup.most_retries(cast("list[Handler]", handlers))
             for handler in cast("list[Handler]", handlers):
                 handler.resolve()
                 if handler.result_seconds is not None:
-                    self._jobs.result_queues.add(self._jobs.names.key(self._namespace, queue))
+                    self._jobs.result_queues.add(key)
                 if handler.work.timeout_seconds:
                     warn(["timeout_seconds"], f"the {'task' if handler.is_task else 'handler'} {handler.name}")
                 if (dead := handler.dead_letter_queue) is not None:

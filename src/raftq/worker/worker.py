@@ -743,7 +743,8 @@ class Worker:
             processes: If False, handlers run in threads instead of processes, so that a test's mocks apply.
 
         Raises:
-            Refused: A node refused a request of the worker, for example with `Unauthorized`.
+            Refused: A node refused a request of the worker, for example with `Unauthorized`. With `until_empty`, also
+                if the last jobs wait for a declared setting that only a person can give their queue.
             ValueError: The worker has no tasks or handlers, or none for one of the `queues`.
             OSError: The health port is in use.
 

@@ -159,5 +159,5 @@ class Fault:
             with suppress(NotFound):
                 await persist(client.purge_queue if purges else client.delete_queue, queue.name)
             await asyncio.sleep(0 if purges else min(self._seconds, 5))
-            await persist(client.queue(queue.name).define, **queue.settings)
+            await persist(client.queue(queue.name).define, **queue.definition)
             await program.enqueue(client, queue, new)

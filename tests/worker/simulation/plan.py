@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any
 
+from raftq.worker.options import QUEUE_SETTINGS as DECLARABLE
+
 GRACE_SECONDS, TIMEOUT_SECONDS, PAUSE_SECONDS, BACKOFF_SECONDS, EXPIRES_SECONDS = 3.0, 5.0, 1.0, 0.5, 2.0
 #: The duration of a slow job, which is longer than the short leases.
 SLOW_SECONDS = 8.0
@@ -51,6 +53,10 @@ OTHER_HANDLER_OPTIONS = {
     "process": "the feature `processes` sets it",
     "kind": "the feature `tasks` sets it",
     "groups": "not simulated: the checks assume that each worker may lease each message",
+    **dict.fromkeys(
+        ("strict_order", "max_leased_per_group", "fair", "max_leased", "rate_limit", "rate_seconds"),
+        "the feature `declared` sets it",
+    ),
 }
 QUEUE_SETTINGS = {
     "dead_letter_queue": (None, ["dead"]),
@@ -61,6 +67,9 @@ QUEUE_SETTINGS = {
 }
 SHAPES = {
     "tasks": "the handlers that take single jobs are tasks",
+    "declared": "the handlers declare the limits of their queues, and nobody else sets them",
+    "strict": "with `declared` and `ordered`, the handlers declare strict_order, and an operator skips failed jobs",
+    "fair": "with `declared` and `ordered`, the handlers declare that their queues are fair",
     "untyped": "with `tasks`, each call has a decimal whose type only its message names",
     "deploys": "with `tasks` or `unlimited`, releases are deployed and rolled back, and some jobs fit only one of them",
     "retry-later": "flaky jobs raise RetryLater",
@@ -157,7 +166,7 @@ def features_of(seed):
         "two-clusters": share / 2,
     }
     shares |= dict.fromkeys(("slow-start", "recycle", "child-dies", "failed-start", "cleanup"), 0.5)  # for `processes`
-    shares |= dict.fromkeys(("threads", "swallows", "erratic", "deploys"), 0.5)
+    shares |= dict.fromkeys(("threads", "swallows", "erratic", "deploys", "strict"), 0.5)
     costly = "quick-first", "slow-rate", "group-rate", "no-retries", "gaps", "periodic", "unlimited"
     shares |= dict.fromkeys(costly, 0.0)
     if Random(f"{seed}/shared slots").random() < 0.2:
@@ -218,6 +227,13 @@ class QueuePlan:
     processes: int = 0
     is_task: bool = False
     has_untyped_argument: bool = False
+    #: Those of `settings` that only the handler declares.
+    declared: dict[str, Any] = field(default_factory=dict)
+
+    @property
+    def definition(self):
+        """The settings that the producer gives the queue."""
+        return {name: value for name, value in self.settings.items() if name not in self.declared}
 
     @property
     def has_slow_rate(self):
@@ -277,7 +293,15 @@ class Plan:
             self._limit_rate(queue)
         if "gaps" in features:
             self._make_waves(queue, rng)
+        if "declared" in features and "group_rate_limit" not in settings:
+            self._declare(queue)
         return queue
+
+    def _declare(self, queue):
+        if "ordered" in self._features:
+            switches = {"strict_order": "strict", "fair": "fair"}
+            queue.settings |= {name: True for name, feature in switches.items() if feature in self._features}
+        queue.declared = {name: value for name, value in queue.settings.items() if name in DECLARABLE}
 
     def _add_quick_then_slow(self, queue, rng):
         queue.call_seconds = 0.0

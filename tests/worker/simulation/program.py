@@ -18,6 +18,7 @@ from raftq import (
     NewMessage,
     NextMessage,
     PauseQueue,
+    RaftqError,
     Rejected,
     RetryLater,
     Worker,
@@ -39,7 +40,7 @@ _URL = "https://shop:hunter2@example.org/?key=hunter2"
 
 async def produce(world, client, queue):
     await asyncio.sleep(2.0 * ("late-queue" in world.features))
-    await persist(client.queue(queue.name).define, **queue.settings)
+    await persist(client.queue(queue.name).define, **queue.definition)
     callback = NextMessage(queue="out", body=f"batch {queue.name}", when="always")
     batch = client.batch(queue.name, then=callback, dead="count")
     if queue.batch:
@@ -55,6 +56,17 @@ async def produce(world, client, queue):
         await enqueue(client, queue, messages[start : start + step])
     if queue.batch:
         await persist(batch.close)
+
+
+async def skip_failed_jobs(world, queue):
+    """Act as the operator of a strict queue, whose groups stop at each dead letter."""
+    client = world.client_of(queue)
+    while not world.is_probing:
+        await asyncio.sleep(2)
+        with suppress(RaftqError):
+            for group in await client.groups(queue.name):
+                if group.pause and group.pause.get("until_ms") is None:
+                    await client.resume(queue.name, group=group.group, skip_failed=True)
 
 
 def _is_periodic(world):
@@ -191,7 +203,7 @@ class Handler:
             options["middleware"] = False
         if "no-retries" in self._world.features:
             del options["retries"]
-        decorator(queue=queue.name, **options)(function)
+        decorator(queue=queue.name, **options, **queue.declared)(function)
         worker._bindings[-1].handlers[0].process = bool(queue.processes)  # the decorator refuses it for a coroutine
         if "uninterruptible" in self._world.features:
             worker._bindings[-1].handlers[0].is_interruptible = False

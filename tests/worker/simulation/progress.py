@@ -110,7 +110,8 @@ def _seconds_max(world):
 
 async def check_slots(world, client, queue):
     """With enough slow messages, each worker must reach its concurrency again."""
-    await client.queue(queue.name).define(dead_letter_queue="dead")
+    overrides = {name: 100_000 for name in ("max_leased", "rate_limit") if name in queue.declared}
+    await client.queue(queue.name).define(dead_letter_queue="dead", **overrides)
     world.is_probing = True
     await asyncio.sleep(1.5 + plan.GRACE_SECONDS * world.plan.deploys)  # a worker that has just ended starts again
     workers, wanted = world.workers(), min(queue.options["concurrency"], world.plan.total_concurrency or math.inf)

@@ -9,6 +9,7 @@ from msgspec import json
 from msgspec.msgpack import decode
 
 from raftq.client.consuming.delivery import lease_of
+from raftq.queues.features.queue_options import OPTIONS
 from raftq.requests import DIED_ALONE
 from tests.client.fake_nodes import carried_acks
 from tests.worker.simulation import plan
@@ -28,6 +29,8 @@ class Safety:
         self._world, self._check, self._features = world, world.check, world.features
         #: Receipt -> its message.
         self._leased = {}
+        #: Receipt -> the declared settings that its queue lacked at the lease.
+        self._lacked = {}
         #: Receipt -> the identity of the cluster that has issued it.
         self._issuers = {}
         #: Receipt -> what the handler has found for this message itself: started, succeeded, failed or unknown.
@@ -130,6 +133,7 @@ class Safety:
             "runs-without-lease",
             message,
         )
+        self._check_declared(queue, message, delivery)
         check(delivery.receipt not in self._proven or message.may_be_removed, "runs-proven-poison", message)
         if not self._features & {*plan.DELAYS_RESPONSES, "delete"}:
             check(world.now < (message.cancelled_at or math.inf) + CANCELLED_SECONDS, "runs-cancelled", message)
@@ -139,6 +143,19 @@ class Safety:
                 "runs-expired",
                 message,
             )
+
+    def _missing_settings(self, queue):
+        info = self._world.cluster_of(queue).node.replica.stale().queue(f"default/{queue.name}")
+        present = {OPTIONS[name].setting for name in info.options} if info else set()
+        if info and info.settings.max_leased_per_group:
+            present.add("max_leased_per_group")
+        return queue.declared.keys() - present - {"rate_seconds"}
+
+    def _check_declared(self, queue, message, delivery):
+        """From the manual: only a limit of the whole queue may come in the instant after the lease."""
+        if lacked := self._lacked.get(delivery.receipt):
+            came_late = message.may_be_removed or not self._missing_settings(queue)
+            self._check(came_late and "max_leased_per_group" not in lacked, "runs-without-setting", (lacked, message))
 
     def _check_start_order(self, queue, message):
         """With one worker and one slot, first attempts start in enqueue order."""
@@ -207,6 +224,8 @@ class Safety:
             self._check(issuer == cluster, "receipt-of-another-cluster", (verb, item))
             if verb == "lease":
                 self._on_lease(item)
+                if queue.declared:
+                    self._lacked.setdefault(item["receipt"], self._missing_settings(queue))
             elif verb != "extend" or item["status"] != "done":
                 self._on_lease_end(process, item["receipt"])
                 if item["status"] == "done":

@@ -55,6 +55,8 @@ pytestmark = pytest.mark.slow
         "1 4 --features long,two-queues,total,two-workers,prefetch,trickle",
         "0 4 --features no-retries,bad,nacks,kill",
         "0 4 --features no-retries,poison,erratic",
+        "0 6 --features declared,ordered,strict,delete,two-workers,bad,tasks",
+        "0 4 --features declared,max-leased,rate,delete,bulk,lossy",
         *(pytest.param(f"{first} {first + 35}", marks=pytest.mark.extended) for first in range(20, 545, 35)),
         "0 5 --twice --features batch,chain,checkpoints,flaky,bad,kill,silent-node,processes,child-dies",
     ],
@@ -71,6 +73,11 @@ PLANTED_BUGS = {
         "acked-without-success",
         "0 20 --features processes,cleanup,stop,slow",
         "worker.delivery.HandlerDelivery.revoke = lambda _: None",
+    ),
+    "a worker trusts a queue that was created again": (
+        "runs-without-setting",
+        "0 6 --features declared,ordered,delete",
+        "worker.declaring.declared_queue.DeclaredQueue._is_verified = lambda *_: True",
     ),
     "only renewals find cancellations": (
         "cancellation-unnoticed",

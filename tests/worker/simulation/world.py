@@ -111,6 +111,8 @@ class World:
             self._spawn("worker", program.work)
         for queue in self.plan.queues:
             asyncio.get_running_loop().create_task(progress.watch_starts(self, queue))
+            if queue.declared.get("strict_order"):
+                asyncio.get_running_loop().create_task(program.skip_failed_jobs(self, queue))
         if self.plan.deploys:
             asyncio.get_running_loop().create_task(deployments.deploy_and_roll_back(self))
         faults = [

@@ -59,8 +59,9 @@ class RunServices(NamedTuple):
     #: The limit that the handler shares with other handlers.
     limit: ConcurrencyLimit
     isolation: Isolation
-    #: Sets the queue up again if this message shows that the queue was created again.
-    check_settings: Callable[[Delivery], Awaitable[None]]
+    #: Sets the queue up again if this message shows that the queue was created again. Returns whether the message may
+    #: run, which it may not if the queue lacks a declared setting.
+    check_settings: Callable[[Consumer, Delivery], Awaitable[bool]]
     #: Handles one message as for an ordinary handler. The second argument is `on_work_done` of `JobAttempt`.
     handle: Callable[[Delivery, Callable[[], Awaitable[None]]], Awaitable[DeliveryOutcome]]
 
@@ -176,7 +177,9 @@ class BulkQueueRun:
                     return False
             message = HeldMessage(delivery, self._services.counts, loop)
             _track(message.task, self._messages)
-            await self._services.check_settings(delivery)
+            if not await self._services.check_settings(consumer, delivery):
+                self._release([message])
+                return False
             if message.failures:
                 self._settings = await self._handler.settings.cached(self._context.client, self._queue)
             if self._accepts(message):

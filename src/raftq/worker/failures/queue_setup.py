@@ -89,7 +89,7 @@ async def ensure_dead_letter_queue(
     retries: the queue must allow at least this many failures.
     fallbacks: see `Handler.fallback_options`.
     """
-    command = _command_for(client, queue, dead_letter_settings(dead, retries))
+    command = command_for(client, queue, dead_letter_settings(dead, retries))
     state = await _with_retries(
         f"make {dead} the dead-letter queue of {queue}",
         lambda: _set_dead_letter_queue(client, queue, dead, retries),
@@ -113,7 +113,7 @@ async def ensure_result_retention(client: AsyncClient, queue: str, seconds: floa
     if allowed_seconds != seconds:
         _log.warning("%s gets result_seconds=%.12g, since no queue allows %.12g", queue, allowed_seconds, seconds)
 
-    command = _command_for(client, queue, {"result_seconds": f"{allowed_seconds:.12g}"})
+    command = command_for(client, queue, {"result_seconds": f"{allowed_seconds:.12g}"})
     state = await _with_retries(
         f"keep the results of {queue}",
         lambda: _set_result_retention(client, queue, allowed_seconds),
@@ -170,7 +170,7 @@ async def _raise_limit(
     old = state.get(name) or 0
     new = after.get(name) or 0
     if new > old:
-        command = _command_for(client, queue, {name: f"{old:.16g}"})
+        command = command_for(client, queue, {name: f"{old:.16g}"})
         text = "raised the %s of %s from %.16g to %.16g; to restore it, and keep workers from raising it: %s"
         _log.log(level, text, name, queue, old, new, command)
     return after
@@ -206,7 +206,8 @@ def settings_command(client: AsyncClient, queue: str) -> str:
     return f"raftq queues set {f'--namespace {client.namespace} ' if client.namespace else ''}{queue}"
 
 
-def _command_for(client: AsyncClient, queue: str, settings: Mapping[str, Any]) -> str:
+def command_for(client: AsyncClient, queue: str, settings: Mapping[str, Any]) -> str:
+    """Return the CLI command that gives the queue these settings."""
     flags = (f"--{name.replace('_', '-')} {value}" for name, value in settings.items())
     return " ".join([settings_command(client, queue), *flags])
 

@@ -28,6 +28,7 @@ from raftq.worker.calls.shared_timer import SharedTimer
 from raftq.worker.concurrency_limit import ConcurrencyLimit
 from raftq.worker.declaring import schedules
 from raftq.worker.declaring.bindings import Limits, QueueBinding
+from raftq.worker.declaring.declared_queue import DeclaredQueue, declared_queues, refuse_if_stranded
 from raftq.worker.delivery import Rejected
 from raftq.worker.failures import queue_setup, unfit_jobs
 from raftq.worker.failures.circuit_breaker import CircuitBreakers, stop_timers_during_pauses
@@ -76,8 +77,9 @@ class _QueueTasks:
     response to an ack or nack, or for their turn to run a job.
     """
 
-    def __init__(self, limit: ConcurrencyLimit, concurrency: int) -> None:
+    def __init__(self, limit: ConcurrencyLimit, concurrency: int, declared: DeclaredQueue | None) -> None:
         self.limit = limit
+        self.declared = declared
         self.concurrency = concurrency
         #: Waits for the consumer's next message. A `LeasePacer` replaces it if the handler has a circuit breaker.
         self.next: Callable[[Consumer], Awaitable[tuple[Delivery, bool]]] = limit.next
@@ -96,6 +98,8 @@ class _QueueTasks:
         #: of this, because a waiting long poll does not report the deletion.
         #: Each number stands beside its cluster, since a new cluster issues the same ones.
         self.checked_numbers: set[tuple[object, str]] = set()
+        #: The numbers whose messages need no check. With declared settings, each message needs one.
+        self.trusted_numbers = self.checked_numbers if declared is None else frozenset[tuple[object, str]]()
         #: Held by the task that checks the queue's settings.
         self.checking = asyncio.Lock()
         #: If the handlers share a concurrency limit, held by the one task that waits for the queue's next message.
@@ -165,6 +169,8 @@ class WorkerRun:
         #: (queue, group keys) -> names of the queue settings that the handlers need, such as `dead_letter_queue`, and
         #: that were in place after the worker set the queue up.
         self._settings: dict[tuple[str, tuple[str, ...]], set[str]] = {}
+        #: The queues whose functions declare settings, by name.
+        self._declared: dict[str, DeclaredQueue] = {}
         #: Set when the worker stops leasing messages.
         self.stopping = asyncio.Event()
         #: Called once a handler process has imported files that have changed since the worker started.
@@ -305,11 +311,13 @@ class WorkerRun:
         per_job_context.warn_of_shared_sessions()
         await self._unless_stopping(self._prepare(on_start))
         django_connections.warn_of_small_pool(self._thread_count())
+        self._declared = declared_queues(self._bindings, self._context.client)
         tasks = {asyncio.create_task(self._serve_queue(binding)) for binding in self._bindings}
         watchers: set[asyncio.Task[Any]] = {asyncio.create_task(self.stopping.wait())}
         queues = {binding.queue: self._client_of(binding) for binding in self._bindings}
         if until_empty:
-            watchers.add(asyncio.create_task(_wait_empty(queues, self._counts.relays)))
+            watchers.add(asyncio.create_task(_wait_empty(queues, self._counts.relays, self._declared)))
+        watchers |= {asyncio.create_task(declared.keep_declared()) for declared in self._declared.values()}
         watchers |= {
             asyncio.create_task(idle_diagnostics.log_idle_causes(client, queue, self._counts))
             for queue, client in queues.items()
@@ -386,10 +394,11 @@ class WorkerRun:
         if binding.client is not None or binding.key not in self._settings:
             await self._unless_stopping(self._set_up_queue(binding))
         in_processes = any(handler in self._in_processes for handler in binding.handlers)
+        declared = self._declared.get(binding.queue)
         if in_processes:
-            queue_tasks = _QueueTasks(self._process_limit, binding.concurrency or self._process_count)
+            queue_tasks = _QueueTasks(self._process_limit, binding.concurrency or self._process_count, declared)
         else:
-            queue_tasks = _QueueTasks(self._limit, binding.concurrency or self._concurrency)
+            queue_tasks = _QueueTasks(self._limit, binding.concurrency or self._concurrency, declared)
         first = binding.handlers[0]
         if isinstance(first, BulkHandler):
             await self._serve_in_bulk(binding, queue_tasks)
@@ -412,12 +421,13 @@ class WorkerRun:
             task.result()
 
     async def _serve_in_bulk(self, binding: QueueBinding, queue_tasks: _QueueTasks) -> None:
-        async def check_settings(delivery: Delivery) -> None:
-            queue_number = (lease_of(delivery).cluster, delivery.id.partition("-")[0])
-            if queue_number not in queue_tasks.checked_numbers:
-                await self._check_settings(binding, queue_tasks, queue_number)
+        async def check_settings(consumer: Consumer, delivery: Delivery) -> bool:
             if schedules.MARK in delivery.attributes:
                 self._schedules.warn_if_undeclared(delivery, self._client_of(binding))
+            queue_number = (lease_of(delivery).cluster, delivery.id.partition("-")[0])
+            if queue_number in queue_tasks.trusted_numbers:
+                return True
+            return await self._may_run(binding, queue_tasks, consumer, queue_number)
 
         context = self._context_of(binding)
         handle = partial(self._handle, binding)
@@ -455,13 +465,20 @@ class WorkerRun:
 
     async def _consumer(self, binding: QueueBinding, queue_tasks: _QueueTasks) -> Consumer | None:
         """Return the queue's shared consumer, creating it if needed. Return None when the worker stops."""
+        declared = queue_tasks.declared
         await self._isolation.until_over(self._client_of(binding))
+        while declared is not None and not declared.is_ready and not self.stopping.is_set():
+            await self._unless_stopping(declared.until_ready())
+            await self._isolation.until_over(self._client_of(binding))
         if self.stopping.is_set():
             return None
+
         if queue_tasks.consumer is None:
             queue_tasks.consumer = self._client_of(binding).queue(binding.queue).consume(**binding.options)
             queue_tasks.consumer.serve(binding.work, is_shared=queue_tasks.limit.has_limit)
             self._consumers.add(queue_tasks.consumer)
+            if declared is not None:
+                declared.add_consumer(queue_tasks.consumer)
         return queue_tasks.consumer
 
     async def _consume(self, binding: QueueBinding, queue_tasks: _QueueTasks, consumer: Consumer) -> None:
@@ -500,8 +517,11 @@ class WorkerRun:
                 async with delivery:
                     lease = lease_of(delivery)
                     queue_number = (lease.cluster, delivery.id.partition("-")[0])
-                    if queue_number not in queue_tasks.checked_numbers:
-                        await self._check_settings(binding, queue_tasks, queue_number)
+                    if queue_number not in queue_tasks.trusted_numbers and not await self._may_run(
+                        binding, queue_tasks, consumer, queue_number
+                    ):
+                        await delivery.release()
+                        return
                     if schedules.MARK in delivery.attributes:
                         self._schedules.warn_if_undeclared(delivery, self._client_of(binding))
                     if not slot.is_within_limit:
@@ -589,8 +609,14 @@ class WorkerRun:
         queue = self._client_of(binding).queue(binding.queue)
         delivery = None
         options: dict[str, Any] = binding.options | {"prefetch": 0}
+        declared = self._declared.get(binding.queue)
+        if declared is not None and not declared.is_ready:
+            return
+
         async with queue.consume(**options) as consumer:
             consumer.serve(binding.work)
+            if declared is not None:
+                declared.add_consumer(consumer)
             with suppress(TimeoutError):
                 async with asyncio.timeout(LEASE_AGAIN_SECONDS):
                     if not self.stopping.is_set():
@@ -600,6 +626,10 @@ class WorkerRun:
             with log_fields.delivery_context(delivery), self._counts.delivery(binding.queue) as count:
                 try:
                     async with delivery:
+                        queue_number = (lease_of(delivery).cluster, delivery.id.partition("-")[0])
+                        if declared is not None and not await declared.admits(consumer, queue_number):
+                            await delivery.release()
+                            return
                         count.outcome = await self._handle(binding, delivery, partial(asyncio.sleep, 0), is_alone=True)
                 except RaftqError as error:
                     count.outcome = log_failed_settlement(delivery, error)
@@ -607,6 +637,16 @@ class WorkerRun:
     async def _set_up_queue(self, binding: QueueBinding) -> None:
         settings = await queue_setup.set_up(self._client_of(binding), binding.queue, binding.handlers)
         self._settings[binding.key] = settings
+
+    async def _may_run(
+        self, binding: QueueBinding, queue_tasks: _QueueTasks, consumer: Consumer, queue_number: tuple[object, str]
+    ) -> bool:
+        """Check the settings of a message's queue. Return False if the queue lacks a declared one."""
+        if queue_tasks.declared is not None and not await queue_tasks.declared.admits(consumer, queue_number):
+            return False
+        if queue_number not in queue_tasks.checked_numbers:
+            await self._check_settings(binding, queue_tasks, queue_number)
+        return True
 
     async def _check_settings(
         self, binding: QueueBinding, queue_tasks: _QueueTasks, queue_number: tuple[object, str]
@@ -665,25 +705,37 @@ def _needs_process(handler: Handler, limits: Limits) -> bool:
     return limits.processes is not None and not handler.is_async
 
 
-async def _wait_empty(queues: Mapping[str, AsyncClient], relays: Sequence[Callable[[], Future[None]]]) -> None:
+async def _wait_empty(
+    queues: Mapping[str, AsyncClient],
+    relays: Sequence[Callable[[], Future[None]]],
+    declared: Mapping[str, DeclaredQueue],
+) -> None:
     """Poll until all queues are empty, and their totals show that no message moved between them during the check.
 
     The last job may have committed rows to an outbox, so the check includes a poll of each relay.
+
+    Raises Refused if the only jobs that are left wait for a declared setting which needs a person.
     """
+    for each in declared.values():
+        await each.until_tried()
+
     previous_totals = None
     totals_before_relays = None
     has_logged = False
     while True:
         with suppress(Unavailable):
-            stats = [found for queue, client in sorted(queues.items()) if (found := await _stats(client, queue))]
+            blocked = {queue: each for queue, each in declared.items() if each.needs_person}
+            served = sorted(queues.keys() - blocked.keys())
+            stats = [found for queue in served if (found := await _stats(queues[queue], queue))]
             messages = sum(found["ready"] + found["delayed"] + found["leased"] for found in stats)
             totals = [found["totals"] for found in stats]
             if not messages and totals == previous_totals:
-                if not relays or totals == totals_before_relays:
+                if relays and totals != totals_before_relays:
+                    await asyncio.gather(*(asyncio.wrap_future(when_empty()) for when_empty in relays))
+                    totals_before_relays = totals
+                    continue
+                if await _are_empty(blocked, queues):
                     return
-                await asyncio.gather(*(asyncio.wrap_future(when_empty()) for when_empty in relays))
-                totals_before_relays = totals
-                continue
 
             delayed = sum(found["delayed"] for found in stats)
             if 0 < delayed == messages and totals == previous_totals and not has_logged:
@@ -691,6 +743,14 @@ async def _wait_empty(queues: Mapping[str, AsyncClient], relays: Sequence[Callab
                 _log.info("only delayed messages are left (%d): the worker exits after they are due and done", delayed)
             previous_totals = totals
         await asyncio.sleep(EMPTY_POLL_SECONDS)
+
+
+async def _are_empty(blocked: Mapping[str, DeclaredQueue], clients: Mapping[str, AsyncClient]) -> bool:
+    """Return whether these queues, of which the worker takes no job, are empty. Raises Refused if jobs wait there."""
+    stats = {queue: found for queue in blocked if (found := await _stats(clients[queue], queue))}
+    waiting = [blocked[queue] for queue, found in stats.items() if found["ready"] or found["delayed"]]
+    await refuse_if_stranded(waiting)
+    return not waiting and not any(found["leased"] for found in stats.values())
 
 
 async def _stats(client: AsyncClient, queue: str) -> Stats | None:
