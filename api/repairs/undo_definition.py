@@ -28,7 +28,8 @@ async def prepare(step: UndoStep, run: UndoRun, queue: PurgedQueue, definition: 
         view = replica.stale()
         mode = view.archive_mode(info.key).mode
         has_dead_letters = _has_implicit_dead_letters(view, info)
-        await definition.restore_defaults(info, mode, replica.wall_ms(), has_dead_letters=has_dead_letters)
+        notes = view.metadata(info.key)
+        await definition.restore_defaults(info, mode, replica.wall_ms(), has_dead_letters=has_dead_letters, notes=notes)
 
     if run.defines_queue:
         step.ctx.changed = True

@@ -1,4 +1,7 @@
-"""Explains how to add or remove `max_leased_per_group` for a queue with messages: by moving them to a new queue."""
+"""Explains how to remove `max_leased_per_group` from a queue with messages: by moving them to a new queue.
+
+The same advice adds the limit in a cluster whose nodes are not all upgraded.
+"""
 
 from collections.abc import Iterator, Mapping
 from typing import Any

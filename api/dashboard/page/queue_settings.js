@@ -15,16 +15,31 @@ const formatSetting = (name, value) => {
   return name === "max_bytes" ? bytes(value) : typeof value === "string" ? value : JSON.stringify(value);
 };
 
+/** Return the note on a setting that the code of a worker declares, or false. One half of an overridden rate may have its declared value. */
+const declarationMark = (name, value, declaration) => {
+  if (!declaration) return false;
+  if (declaration.state !== "overridden") return declaration.state.replaceAll("_", " ");
+  return declaration.value !== value && `overridden: the code declares ${formatSetting(name, declaration.value)}`;
+};
+
+const settingFact = (name, value, declaration) => {
+  const mark = declarationMark(name, value, declaration);
+  return fact(name.replace("_seconds", "").replaceAll("_", " "), [formatSetting(name, value), mark && h("small", { class: "quiet" }, ` (${mark})`)]);
+};
+
 export const settings = (queue) => {
   let current = null;
+  let declarations = {};
   const facts = polled(async () => {
-    current = await get(path`v1/queues/${queue}`);
+    const [loaded, limits] = await Promise.all([get(path`v1/queues/${queue}`), get(path`v1/queues/${queue}/limits`).catch(() => ({}))]);
+    current = loaded;
+    declarations = limits.declarations ?? {}; // older nodes list none
     const isRedundant = (name) => name === "name" || (name === "dead_letters_to" && current.dead_letter_queue);
     const entries = Object.entries(current).filter(([name, value]) => !isRedundant(name) && value !== null);
-    return h("dl", { class: "facts" }, entries.map(([name, value]) => fact(name.replace("_seconds", "").replaceAll("_", " "), formatSetting(name, value))));
+    return h("dl", { class: "facts" }, entries.map(([name, value]) => settingFact(name, value, declarations[name])));
   });
   const edit = async () => {
-    if (current) await editQueue(queue, current);
+    if (current) await editQueue(queue, current, declarations);
     facts.load();
   };
   const element = h(

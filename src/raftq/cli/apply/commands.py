@@ -96,7 +96,7 @@ async def _run(plan: Plan, client: AsyncClient) -> None:
 def export(name: str, prefix: str) -> None:
     """Print queues, topics and schedules as a file for `raftq apply`.
 
-    The file has no default values, no pauses and no messages.
+    The file has no default values, no values that running workers declare, no pauses and no messages.
 
     \b
     raftq export --name shop > queues.toml

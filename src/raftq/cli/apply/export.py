@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from raftq.cli.apply import values
 from raftq.cli.apply.reads import archive_mode, as_partition, if_exists
 from raftq.cli.apply.sources import Table
+from raftq.cli.common.output import echo
 from raftq.cli.queues.queue_setting_options import DEFAULT, SETTINGS
 from raftq.client.encoding.body_encoding import JsonText
 from raftq.client.encoding.codec import is_encoded
@@ -65,12 +66,29 @@ async def _queues(client: AsyncClient, prefix: str, skip: Skip) -> dict[str, Tab
     queues = {}
     for name, state in sorted(states.items()):
         table = {key: values.with_units(key, value) for key, value in values.non_default_settings(state).items()}
+        if table:
+            _omit_declared_values(name, table, await client._declarations(name), skip)
         if (dead := table.get("dead_letter_queue")) and not _is_read_as_name(dead):
             skip(f"the dead-letter queue of {name}: a file cannot name a queue {dead!r} there")
             del table["dead_letter_queue"]
         mode = await archive_mode(client, name)
         queues[name] = table | ({} if mode == values.ARCHIVE_DEFAULT else {"archive": mode})
     return queues
+
+
+def _omit_declared_values(name: str, table: Table, declarations: Mapping[str, Table], skip: Skip) -> None:
+    """A declared value in a file would overrule the next release. One that no worker declares stays as a protection."""
+    of_group_rate = ("max_leased_per_group", "rate_seconds") if "group_rate_limit" in table else ()
+    states = {key: declarations[key]["state"] for key in table if key in declarations and key not in of_group_rate}
+
+    if declared := [key for key, state in states.items() if state == "declared"]:
+        skip(f"the {', '.join(declared)} of {name}: the code of its workers declares that")
+    for key in declared:
+        del table[key]
+
+    if lapsed := [key for key, state in states.items() if state == "no_longer_declared"]:
+        advice = "If its workers are only stopped, delete that from the file, which would overrule their next release"
+        echo(f"raftq: exported the {', '.join(lapsed)} of {name}, which is no longer declared. {advice}", err=True)
 
 
 async def _omit_inheriting_queues(client: AsyncClient, queues: dict[str, Table], prefix: str, skip: Skip) -> None:

@@ -27,6 +27,7 @@ from raftq.cli.common.suggested_commands import complete_commands, suggest
 from raftq.client.errors import Forbidden, NotFound, Refused
 from raftq.common import cron_syntax
 from raftq.common.queue_names import implicit_dead_letter_queue
+from raftq.queues import versions
 from raftq.queues.features.queue_options import (
     GROUP_RATE_NEEDS_GROUPS,
     OPTIONS,
@@ -57,6 +58,8 @@ class _Planner:
         self._plan = Plan()
         #: Deletions come last, so that a run which fails earlier deletes nothing.
         self._deletions: list[Change] = []
+        #: Existing queue -> what the code of its workers declares.
+        self._of_code: dict[str, dict[str, Table]] = {}
 
     async def make(self) -> Plan:
         await self._queues()
@@ -70,7 +73,9 @@ class _Planner:
         queues = self._declared.queues
         states: dict[str, Any] = await read_each(queues, lambda name: if_exists(self._client.queue_settings(name)))
         missing = {name for name, state in states.items() if state is None}
-        modes = await read_each([name for name in queues if name not in missing], partial(archive_mode, self._client))
+        existing = [name for name in queues if name not in missing]
+        modes = await read_each(existing, partial(archive_mode, self._client))
+        self._of_code = await read_each(existing, self._client._declarations)
         deferred = []
         for name in self._dead_letter_queues_first():
             settings = queues[name].settings
@@ -112,7 +117,12 @@ class _Planner:
         """Refuse the combinations of settings that a node would refuse."""
         path = ("queues", name)
         settings = values.with_implied_settings(self._declared.queues[name].settings)
-        after = (state or {}) | settings
+        of_code = self._of_code.get(name, {})
+        after = (state or {}) | settings | values.declared_defaults(settings, state or {}, of_code)
+        for key, declaration in of_code.items():
+            if settings.get(key) is False and declaration["state"] == "declared":
+                advice = 'remove it there first, or write "default"'
+                raise self._error((*path, key), f"the code of a running worker declares it: {advice}")
         if state is not None and after.get("partitions") != state.get("partitions"):
             cause = f"the queue has {state.get('partitions') or 'no'} partitions, and their number cannot change"
             raise self._error((*path, "partitions"), f"{cause}: declare a new queue, and move the messages to it")
@@ -136,12 +146,15 @@ class _Planner:
     async def _change_queue(self, name: str, state: Table) -> None:
         declared = values.with_implied_settings(self._declared.queues[name].settings)
         settings = await self._without_limits_of_workers(name, declared)
-        if kept := {key: value for key, value in values.non_default_settings(state).items() if key not in settings}:
-            self._plan.kept[name] = kept
+        of_code = self._of_code[name]
+        kept = {key: value for key, value in values.non_default_settings(state).items() if key not in settings}
+        if listed := {key: value for key, value in kept.items() if of_code.get(key, {}).get("state") != "declared"}:
+            self._plan.kept[name] = listed
         # A node of the last release lacks the keys that are new in this one.
         before = {key: values.queue_default(key, state) for key in settings} | state
         after = before | settings
         after |= {key: values.queue_default(key, after) for key, value in settings.items() if value is None}
+        after |= values.declared_defaults(settings, state, of_code)
         if not (differences := _differences(before, after)):
             await self._adopt_limits(name, settings)
             return
@@ -151,7 +164,7 @@ class _Planner:
         change = Change("change", "queue", name, _request("change_queue", name, request), differences)
         self._plan.changes.append(change)
         if None in differences.get("max_leased_per_group", ()):
-            await self._check_group_limit(name, {"name": name} | kept | settings)
+            await self._check_group_limit(change, {"name": name} | kept | settings)
         old = state["retention_seconds"]
         new = after["retention_seconds"]
         dead = after["dead_letter_queue"]
@@ -181,15 +194,26 @@ class _Planner:
                 Change("adopt", "queue", name, _request("change_queue", name, limits), {}, remark)
             )
 
-    async def _check_group_limit(self, name: str, wanted: Table) -> None:
-        """Refuse to add or remove `max_leased_per_group` if the queue has messages, or if that would end a pause."""
+    async def _check_group_limit(self, change: Change, wanted: Table) -> None:
+        """Refuse to add or remove `max_leased_per_group` if a node would, or if that would end a pause."""
+        name = change.name
         path = ("queues", name, "max_leased_per_group")
         stats = await self._client.stats(name)
-        if count := stats["ready"] + stats["leased"] + stats["delayed"]:
-            cause = f"can be added or removed only while the queue is empty, and it has {count:,} messages"
+        count = stats["ready"] + stats["leased"] + stats["delayed"]
+        adds = wanted["max_leased_per_group"] is not None
+
+        if count and adds and (await self._client.cluster()).machine_version >= versions.ADOPTED_GROUPS:
+            if stats["leased"]:
+                advice = f"run `{suggest('queues pause', name)}`, apply the file when they have ended, and resume it"
+                raise self._error(path, f"cannot be added while jobs of the queue are running: {advice}")
+            change.remark = f"delivers nothing until its {count:,} messages have joined their groups"
+        elif count:
+            rule = "added to a queue with messages only when all nodes are upgraded"
+            cause = f"can be {rule if adds else 'removed only while the queue is empty'}, and it has {count:,} messages"
             mode = self._declared.queues[name].archive or await archive_mode(self._client, name)
             advice = move_advice(wanted, {key: values.queue_default(key, wanted) for key in wanted}, mode)
             raise self._error(path, f"{cause}. {complete_commands(advice)}")
+
         for partition in partition_names(name, wanted) if wanted["max_leased_per_group"] is None else ():
             if any(group.pause for group in await self._client.groups(partition)):
                 cause = "removing it would end the pause of a group"

@@ -42,6 +42,20 @@ def with_implied_settings(settings: Table) -> Table:
     return settings | {"max_leased_per_group": 1} if implies_limit else settings
 
 
+def declared_defaults(settings: Table, state: Mapping[str, Any], declarations: Mapping[str, Table]) -> Table:
+    """Return the values that a node takes from the code of running workers, where the file says "default"."""
+    code = {key: each["value"] for key, each in declarations.items() if each["state"] != "no_longer_declared"}
+    found = {key: code[key] for key, value in settings.items() if value is None and key in code}
+    found.pop("rate_seconds", None)
+
+    # The declared window applies only together with the declared rate.
+    has_declared_rate = "rate_limit" in code and {**state, **settings, **found}["rate_limit"] == code["rate_limit"]
+    resets_window = settings["rate_seconds"] is None if "rate_seconds" in settings else "rate_limit" in found
+    if has_declared_rate and resets_window:
+        found["rate_seconds"] = code["rate_seconds"]
+    return found
+
+
 def non_default_settings(state: Mapping[str, Any]) -> Table:
     return {key: state[key] for key in QUEUE_KEYS if key in state and state[key] != queue_default(key, state)}
 

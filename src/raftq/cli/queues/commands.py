@@ -26,6 +26,7 @@ from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_pause, format_utc, format_value, print_table
 from raftq.cli.queues import queue_list
 from raftq.cli.queues.consumers import consumers
+from raftq.cli.queues.declaration_marks import format_mark, with_declarations
 from raftq.cli.queues.purge_outlook import Outlook, read_outlook
 from raftq.cli.queues.queue_setting_options import settings_options, to_api_settings
 from raftq.cli.queues.redrive import redrive
@@ -79,13 +80,16 @@ def list_all(prefix: str) -> None:
 @queue_argument()
 @queue_options
 def show(queue: str) -> None:
-    """Show the settings of a queue. For its counts, see raftq stats."""
+    """Show the settings of a queue. For its counts, see raftq stats.
+
+    A setting that comes from the code of a worker is marked as declared, overridden, or no longer declared.
+    """
 
     async def read(client: AsyncClient) -> Mapping[str, Any]:
         settings = await client.read(_queue_path(queue), dict[str, Any])
         if (mode := (await client.archive_settings(queue)).mode) != "on":
             settings["archive"] = mode
-        return settings
+        return await with_declarations(client, queue, settings)
 
     _print_settings(call_cluster(read))
 
@@ -178,7 +182,8 @@ def create(queue: str, partitions: int | None, if_missing: bool, archive: Archiv
 def change(queue: str, archive: ArchiveMode | None, **settings: Any) -> None:
     """Change settings of a queue.
 
-    Other settings keep their values. The value `default` restores the default of a setting.
+    Other settings keep their values. The value `default` restores the default of a setting, or the value that a
+    running worker declares. Any other number overrides the declared one.
     """
     changes = to_api_settings(settings)
     if not changes and archive is None:
@@ -186,7 +191,7 @@ def change(queue: str, archive: ArchiveMode | None, **settings: Any) -> None:
 
     async def run(client: AsyncClient) -> Mapping[str, Any]:
         changed = await (client.change_queue(queue, changes) if changes else client.queue_settings(queue))
-        return await _with_archive_mode(client, queue, changed, archive)
+        return await with_declarations(client, queue, await _with_archive_mode(client, queue, changed, archive))
 
     _print_settings(call_cluster(run, hints=_HINTS))
 
@@ -329,7 +334,13 @@ def _queue_path(queue: str) -> str:
 
 
 def _print_settings(settings: Mapping[str, Any]) -> None:
-    if not print_if_json(settings):
-        print_table(
-            [(name, (format_pause if name == "pause" else format_value)(value)) for name, value in settings.items()]
-        )
+    if print_if_json(settings):
+        return
+
+    values = dict(settings)
+    declarations = values.pop("declarations", {})
+    rows = []
+    for name, value in values.items():
+        text = format_pause(value) if name == "pause" else format_value(value)
+        rows.append((name, text + format_mark(value, declarations.get(name))))
+    print_table(rows)
