@@ -16,6 +16,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound
 from raftq.node.credentials import first_token, secret_file
 from raftq.node.exit_codes import Exit
+from raftq.queues import versions
 from raftq.queues.commands import SubscribeDurable
 from raftq.queues.features.topics import topics
 from raftq.testing import Server
@@ -352,6 +353,7 @@ async def test_removing_the_dead_letter_queue_needs_the_flag_if_a_retry_is_beyon
     assert (refused.code, "DISCARDS up to 1 delayed retries" in refused.out) == (Exit.USAGE, True)
 
 
+@pytest.mark.machine_version(versions.ADOPTED_GROUPS - 1)
 async def test_the_refusal_of_a_group_limit_prints_the_commands_that_move_the_messages(
     raftq: Raftq, client: AsyncClient
 ) -> None:

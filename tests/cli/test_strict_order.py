@@ -69,10 +69,10 @@ async def test_settings_that_omit_strict_order_keep_it(site: Site, tmp_path) -> 
     assert not (await site.client.queue_settings("jobs"))["strict_order"]
 
 
-async def test_apply_refuses_to_make_a_busy_queue_without_a_limit_strict(site: Site, tmp_path) -> None:
+async def test_apply_announces_the_pause_of_a_queue_that_becomes_strict_with_a_backlog(site: Site, tmp_path) -> None:
     await site.send()
     (file := tmp_path / "queues.toml").write_text('name = "shop"\n[queues.jobs]\nstrict_order = true\n')
-    assert "only while the queue is empty" in (await site.raftq("apply", str(file), "--dry-run")).error
+    assert "delivers nothing until it has sorted" in (await site.raftq("apply", str(file), "--dry-run")).out
 
 
 @pytest.mark.parametrize("has_returned", [False, True])

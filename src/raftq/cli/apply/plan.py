@@ -206,7 +206,7 @@ class _Planner:
             if stats["leased"]:
                 advice = f"run `{suggest('queues pause', name)}`, apply the file when they have ended, and resume it"
                 raise self._error(path, f"cannot be added while jobs of the queue are running: {advice}")
-            change.remark = f"delivers nothing until its {count:,} messages have joined their groups"
+            change.remark = f"delivers nothing until it has sorted its backlog of {count:,} into groups"
         elif count:
             rule = "added to a queue with messages only when all nodes are upgraded"
             cause = f"can be {rule if adds else 'removed only while the queue is empty'}, and it has {count:,} messages"
