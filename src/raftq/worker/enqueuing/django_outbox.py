@@ -45,9 +45,9 @@ class Project(Protocol):
 
     def surrounds_callback(self, connection: Any) -> bool: ...
 
-    def store(self, messages: Sequence[NextMessage], transactions: Sequence[Any]) -> bool: ...
+    def store(self, client: Any, messages: Sequence[NextMessage], transactions: Sequence[Any]) -> bool: ...
 
-    def store_in_order(self, messages: Sequence[NextMessage], is_in_loop: bool) -> bool: ...
+    def store_in_order(self, client: Any, messages: Sequence[NextMessage], is_in_loop: bool) -> bool: ...
 
     def before_run(self, worker: Any) -> None: ...
 
@@ -109,7 +109,7 @@ def store(project: Project | None, client: Any, submission: Submission) -> bool:
     _warn_of_autocommit_setting()
     if project is None or not _keeps_order(project, client, submission):
         return False
-    return django_threads.call_with_queries(partial(project.store_in_order, submission.messages))
+    return django_threads.call_with_queries(partial(project.store_in_order, client, submission.messages))
 
 
 async def astore(project: Project | None, client: Any, submission: Submission) -> bool:
@@ -126,7 +126,7 @@ async def astore(project: Project | None, client: Any, submission: Submission) -
     _warn_of_autocommit_setting()
     if project is None or not _keeps_order(project, client, submission):
         return False
-    return await django_threads.acall_with_queries(partial(project.store_in_order, submission.messages))
+    return await django_threads.acall_with_queries(partial(project.store_in_order, client, submission.messages))
 
 
 def _keeps_order(project: Project, client: Any, submission: Submission) -> bool:
@@ -151,9 +151,9 @@ def _follow(project: Project | None, client: Any, submission: Submission, transa
     messages = submission.messages
     is_task = submission.task is not None
     if project is not None and is_task and project.owns(client):
-        return project.store(messages, transactions)
+        return project.store(client, messages, transactions)
     if project is not None and _keeps_order(project, client, submission):
-        return project.store(messages, transactions)
+        return project.store(client, messages, transactions)
 
     # Only the program's own `atomic()` counts: a test never commits, and a script without autocommit may not.
     blocks = [each for each in transactions if each.in_atomic_block and not django_threads.is_of_test_case(each)]
@@ -163,7 +163,7 @@ def _follow(project: Project | None, client: Any, submission: Submission, transa
                 _warn_without_autocommit(connection.alias)
         return False
 
-    blocks = _without_blocks_around_callback(project, blocks)
+    blocks = without_blocks_around_callback(project, blocks)
     if not blocks:
         return False
 
@@ -177,10 +177,10 @@ def _follow(project: Project | None, client: Any, submission: Submission, transa
         raise refusal("its worker has another cluster, namespace, token or codec than RAFTQ_WORKER", blocks[0])
     if any(message.group is not None for message in messages):
         raise refusal(_GROUP_PROBLEM, blocks[0])
-    return project.store(messages, blocks)
+    return project.store(client, messages, blocks)
 
 
-def _without_blocks_around_callback(project: Project | None, blocks: list[Any]) -> list[Any]:
+def without_blocks_around_callback(project: Project | None, blocks: list[Any]) -> list[Any]:
     """A callback of `on_commit` may run within the block of another database, as with ATOMIC_REQUESTS on both. An
     error, or that block's rollback, would then lose the job of a committed row.
 
