@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 
 from raftq import AsyncClient, Worker, outbox
 from raftq.cli.main import run
-from raftq.django.commit_callbacks import after_commit
 from raftq.testing import Recorder
+from raftq.worker.enqueuing.django_commits import after_commit
 from raftq.worker.enqueuing.worker_client import WorkerClient
 from tests.django.conftest import REVERSED
 from tests.django.helpers import awaiting, in_a_test_case, rolled_back

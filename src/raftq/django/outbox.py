@@ -19,12 +19,12 @@ from django.tasks.exceptions import TaskResultDoesNotExist
 from raftq.client.connection.request_ids import unique_id
 from raftq.client.encoding import tracing
 from raftq.client.values.writing import encode_hook
-from raftq.django.commit_callbacks import after_commit
 from raftq.django.jobs import Job, new_result
 from raftq.django.models import OutboxTask
 from raftq.django.transactions import is_read_only_error, warn_if_row_begins_transaction
 from raftq.outbox import task_rows
 from raftq.outbox.schema import DJANGO_TABLE_ADVICE, is_table_missing
+from raftq.worker.enqueuing.django_commits import after_commit
 
 
 def put(backend: str, instructions: task_rows.RelayInstructions, queue: str, job: Job) -> str | None:

@@ -196,6 +196,8 @@ class HandlerFunction(Protocol[P, R_co]):
     ) -> SignalOutcome:
         """Call the client's `signal` for this handler's queue, with the same `name`, `value`, `keep_seconds` and
         `request_id`. In async code, use `asignal`.
+
+        In Django's `atomic()`, the signal is sent after the commit, and comparing its outcome raises RuntimeError.
         """
         ...
 

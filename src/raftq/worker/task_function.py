@@ -19,6 +19,7 @@ from raftq.client.validation import check_message_id
 from raftq.requests import DedupUntil, When
 from raftq.worker.enqueuing.await_guard import guarded_method
 from raftq.worker.enqueuing.django_outbox import UnsentMessage
+from raftq.worker.enqueuing.submission import Signal
 from raftq.worker.task_job import TaskJob, UnsentJob, bound_to, definition_of
 
 if TYPE_CHECKING:  # only programs with tasks need it
@@ -262,8 +263,13 @@ class TaskCaller(Generic[P, R_co]):  # noqa: UP046
     ) -> SignalOutcome:
         """Call the client's `signal` for the task's queue, with the same `name`, `value`, `keep_seconds` and
         `request_id`. All tasks of a queue share the names of signals.
+
+        In Django's `atomic()`, the signal is sent after the commit, and comparing its outcome raises RuntimeError.
         """
-        outcome: SignalOutcome = self._send_blocking("signal", self._signalling(name, value, keep_seconds, request_id))
+        signal = self._signal_of(name, value, keep_seconds, request_id)
+        client = self._definition.client
+        client.check_blocking_call(self.name, "signal")
+        outcome: SignalOutcome = client.signal(signal, follows_transaction="outbox" not in self._options)
         return outcome
 
     @guarded_method
@@ -271,14 +277,14 @@ class TaskCaller(Generic[P, R_co]):  # noqa: UP046
         self, name: str, value: Any = True, *, keep_seconds: float | None = None, request_id: str | None = None
     ) -> SignalOutcome:
         """Like `signal`, with the same `name`, `value`, `keep_seconds` and `request_id`, for async code."""
-        outcome: SignalOutcome = await self._send(self._signalling(name, value, keep_seconds, request_id))
+        signal = self._signal_of(name, value, keep_seconds, request_id)
+        client = self._definition.client
+        outcome: SignalOutcome = await client.asignal(signal, follows_transaction="outbox" not in self._options)
         return outcome
 
-    def _signalling(
-        self, name: str, value: Any, keep_seconds: float | None, request_id: str | None
-    ) -> Callable[[Any], Any]:
-        queue = self._queue_of_earlier_jobs()
-        return lambda client: client.signal(queue, name, value, keep_seconds=keep_seconds, request_id=request_id)
+    def _signal_of(self, name: str, value: Any, keep_seconds: float | None, request_id: str | None) -> Signal:
+        options = {"keep_seconds": keep_seconds, "request_id": request_id}
+        return Signal(self._queue_of_earlier_jobs(), name, value, options)
 
     def _queue_of_earlier_jobs(self) -> str:
         """In a wrong queue, a waiting job would pass for a finished one."""
@@ -296,11 +302,6 @@ class TaskCaller(Generic[P, R_co]):  # noqa: UP046
                 "write task.enqueue_many(task.using(...).message(item) for item in items)"
             )
         return calls
-
-    def _send_blocking(self, method: str, operation: Callable[[Any], Any]) -> Any:
-        client = self._definition.client
-        client.check_blocking_call(self.name, method)
-        return client.with_client_blocking(operation)
 
     async def _send(self, operation: Callable[[Any], Any]) -> Any:
         return await self._definition.client.with_client(operation)

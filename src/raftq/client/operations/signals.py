@@ -7,12 +7,20 @@ import msgspec
 
 from raftq.client.connection.api_request import ApiRequest
 from raftq.client.connection.request_ids import FRESH, request_fields
+from raftq.client.encoding.codec import PayloadCodec
 from raftq.client.models import StoredSignal
 from raftq.client.operations.base import BaseOperations, Consistency, queue_path
 from raftq.client.validation import check_seconds
 from raftq.requests import SIGNAL_BYTES_MAX
 
 SignalOutcome = Literal["delivered", "stored", "duplicate"]
+
+
+def encode_signal_value(coding: PayloadCodec, value: Any) -> bytes:
+    """Raises TypeError or ValueError."""
+    if value is None:
+        raise ValueError("None stands for a timeout: give the signal another value")
+    return coding.encode_signal(value, SIGNAL_BYTES_MAX)
 
 
 class SignalOperations(BaseOperations):
@@ -37,10 +45,8 @@ class SignalOperations(BaseOperations):
             keep_seconds: How long the queue stores the signal for later messages. The default is 7 days.
             request_id: A repetition with the same id returns the first result.
         """
-        if value is None:
-            raise ValueError("None stands for a timeout: give the signal another value")
         check_seconds(keep_seconds=keep_seconds)
-        body = {"name": name, "value": msgspec.Raw(self._coding.encode_signal(value, SIGNAL_BYTES_MAX))}
+        body = {"name": name, "value": msgspec.Raw(encode_signal_value(self._coding, value))}
         more = request_fields(FRESH if request_id is None else request_id) | (
             {} if keep_seconds is None else {"keep_seconds": keep_seconds}
         )

@@ -142,20 +142,25 @@ def _in_waiting_thread(function: Callable[[], bool]) -> Future[bool] | None:
 
 def _call_in_this_thread(store: Store) -> bool:
     loop = asyncio._get_running_loop()
-    transactions = _open_transactions()  # with DJANGO_ALLOW_ASYNC_UNSAFE, a loop has connections of its own
+    transactions = open_transactions()  # with DJANGO_ALLOW_ASYNC_UNSAFE, a loop has connections of its own
     try:
         if loop is not None and not transactions:
             asyncio._set_running_loop(None)
-            transactions = _open_transactions()
+            transactions = open_transactions()
         return bool(transactions) and store(transactions)
     finally:
         asyncio._set_running_loop(loop)
 
 
-def _open_transactions() -> list[Any]:
+def open_transactions() -> list[Any]:
     """Return this thread's connections that have a transaction. This connects to no database."""
     database = imported("django.db")
     return [] if database is None else list(filter(_has_transaction, database.connections.all(initialized_only=True)))
+
+
+def own_blocks(transactions: Sequence[Any]) -> list[Any]:
+    """Return the connections that are in an `atomic()` of the program. Without autocommit, its end commits nothing."""
+    return [each for each in transactions if each.in_atomic_block and each.commit_on_exit and not is_of_test_case(each)]
 
 
 def _has_transaction(connection: Any) -> bool:

@@ -1,4 +1,4 @@
-"""`Submission`: the messages of one call of `enqueue` or `enqueue_many`, between their building and their sending."""
+"""What one call of `enqueue`, `enqueue_many` or `signal` has built, until it is sent."""
 
 from collections.abc import Sequence
 from typing import Any, NamedTuple
@@ -38,3 +38,16 @@ class Submission(NamedTuple):
     def results_in(self, response: Any) -> list[EnqueuedMessage]:
         """Return one result for each message, from the response to `send`."""
         return response.messages if self.is_bulk else [response]
+
+
+class Signal(NamedTuple):
+    """The arguments of a client's `signal`."""
+
+    queue: str
+    name: str
+    value: Any
+    options: dict[str, Any]
+
+    def send(self, client: Any) -> Any:
+        """Return the outcome from a blocking client, or the coroutine of an async client."""
+        return client.signal(self.queue, self.name, self.value, **self.options)

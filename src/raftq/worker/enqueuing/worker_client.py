@@ -33,7 +33,7 @@ from raftq.worker.enqueuing.django_outbox import Project, UnsentMessage, UnsentN
 from raftq.worker.enqueuing.enqueue_target import EnqueueTarget, TargetHandler
 from raftq.worker.enqueuing.method_objects import NAMES, HandlerMethod, RefusedMethod, add_attribute
 from raftq.worker.enqueuing.shared_reads import SharedReads
-from raftq.worker.enqueuing.submission import Submission
+from raftq.worker.enqueuing.submission import Signal, Submission
 from raftq.worker.threads.thread_pool import name_of
 from raftq.worker.worker_loop import WorkerLoop
 
@@ -134,7 +134,7 @@ class WorkerClient:
             for method_name, reader in self._readers(name, queue, read, is_async=is_async).items():
                 if getattr(function, method_name, None) is None:
                     add_attribute(function, method_name, reader)
-            for method_name, job_method in self._job_methods(name, queue, read, is_async=is_async).items():
+            for method_name, job_method in self._job_methods(target, read, is_async=is_async).items():
                 if not hasattr(function, method_name):
                     add_attribute(function, method_name, job_method)
             for foreign in FOREIGN_NAMES:
@@ -166,16 +166,18 @@ class WorkerClient:
         return {method_name: partial(reader, queue, read) for method_name, reader in readers.items()}
 
     def _job_methods(
-        self, name: str, queue: str, read: Callable[[Any], Any] | None, *, is_async: bool
+        self, target: EnqueueTarget, read: Callable[[Any], Any] | None, *, is_async: bool
     ) -> dict[str, Callable[..., Any]]:
+        name = target.name
+        queue = target.queue
         no_results = f"{name} keeps no results, so the end of a job cannot be watched: give its handler result_seconds"
         cancel = partial(self.cancel_in_a_thread, queue)
         return {
             "watch": RefusedMethod.raising(ValueError, no_results) if read is None else partial(self.watch, queue),
             "cancel": _AsyncCancel(self._cancel, queue).named(name, "cancel") if is_async else cancel,
             "acancel": _GuardedMethod(self._cancel, queue).named(name, "acancel"),
-            "signal": partial(self._signal_in_a_thread, queue),
-            "asignal": _GuardedMethod(self._signal, queue).named(name, "asignal"),
+            "signal": partial(self._signal_in_a_thread, target),
+            "asignal": _GuardedMethod(self._signal, target).named(name, "asignal"),
         }
 
     def _methods(self, target: EnqueueTarget, *, is_async: bool) -> list[HandlerMethod]:
@@ -372,12 +374,30 @@ class WorkerClient:
         _refuse_in_a_loop("cancel", "handler.acancel(id)")
         return self.with_client_blocking(lambda client: client.cancel_message(queue, message))
 
-    async def _signal(self, queue: str, name: str, value: Any = True, **options: Any) -> Any:
-        return await self.with_client(lambda client: client.signal(queue, name, value, **options))
+    async def _signal(self, target: EnqueueTarget, /, name: str, value: Any = True, **options: Any) -> Any:
+        return await self.asignal(Signal(target.queue, name, value, options), follows_transaction=target.uses_outbox)
 
-    def _signal_in_a_thread(self, queue: str, name: str, value: Any = True, **options: Any) -> Any:
+    def _signal_in_a_thread(self, target: EnqueueTarget, /, name: str, value: Any = True, **options: Any) -> Any:
         _refuse_in_a_loop("signal", "handler.asignal(name, value)")
-        return self.with_client_blocking(lambda client: client.signal(queue, name, value, **options))
+        return self.signal(Signal(target.queue, name, value, options), follows_transaction=target.uses_outbox)
+
+    def signal(self, signal: Signal, *, follows_transaction: bool) -> Any:
+        """Send the signal after the commit of the caller's Django transaction, or else now. Return its outcome."""
+        if self.uses_outbox and follows_transaction and django_outbox.django_settings() is not None:
+            from raftq.worker.enqueuing import django_signals  # few programs need it
+
+            if django_signals.defer(self.project, self, signal):
+                return django_signals.UnsentSignal()
+        return self.with_client_blocking(signal.send)
+
+    async def asignal(self, signal: Signal, *, follows_transaction: bool) -> Any:
+        """Like `signal`, for async code."""
+        if self.uses_outbox and follows_transaction and django_outbox.django_settings() is not None:
+            from raftq.worker.enqueuing import django_signals
+
+            if await django_signals.adefer(self.project, self, signal):
+                return django_signals.UnsentSignal()
+        return await self.with_client(signal.send)
 
     async def with_client(self, operation: Callable[[Any], Any]) -> Any:
         """Run `operation`, which calls a method of an AsyncClient, with the client that suits the current thread.

@@ -5,8 +5,9 @@ PostgreSQL has turned into a rollback. It skips the remaining callbacks if one r
 """
 
 from bisect import bisect_left
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
+from functools import partial
 from typing import Any, NamedTuple
 
 from raftq.worker.threads.django_connections import has_aborted_transaction
@@ -31,11 +32,36 @@ def after_commit(connection: Any, function: Callable[[], None]) -> None:
         connection.commit = _CheckedCommit(connection, connection.commit)
     callbacks = connection.run_on_commit  # (savepoint ids, function, whether it is robust)
     savepoints = _EarlierSavepoints(connection)
-    # A `TestCase` never commits, and captures callbacks by their positions. A fixture's block may surround it.
-    if not any(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks):
+    if not is_within_test_case(connection):  # a test captures callbacks by their positions
         position = bisect_left(callbacks, True, key=_runs_in_turn)
         callbacks.insert(position, (savepoints, _Callback(function, is_first=True), False))
     callbacks.append((savepoints, _Callback(function, is_first=False), False))
+
+
+def after_all_commits(connections: Sequence[Any], function: Callable[[], object]) -> None:
+    """Like `after_commit`, once all these connections have committed. The function is repeated only if it raises."""
+    uncommitted = set(connections)
+    is_done = False
+
+    def on_commit(connection: Any) -> None:
+        nonlocal is_done
+        uncommitted.discard(connection)
+        if not uncommitted and not is_done:
+            function()
+            is_done = True
+
+    for connection in connections:
+        after_commit(connection, partial(on_commit, connection))
+
+
+def is_within_test_case(connection: Any) -> bool:
+    """A `TestCase` never commits. A fixture's block may surround it."""
+    return any(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
+
+
+def callback_count(connection: Any) -> int:
+    """Return the number of callbacks that wait for the connection's commit."""
+    return len(connection.run_on_commit)
 
 
 def _runs_in_turn(entry: tuple[Any, ...]) -> bool:
