@@ -8,21 +8,22 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, overload
 
 import msgspec
 
 from raftq.client.consuming.current_delivery import current_delivery, in_bulk_call
-from raftq.client.consuming.progress_record import NO_RESULT
+from raftq.client.consuming.progress_record import NO_RESULT, UNCOMMITTED
 from raftq.client.encoding.codec import CodecFailure
 from raftq.client.errors import Refused, is_invalid_for_node, one_line
 from raftq.client.log import Log
 from raftq.client.values.hand_over import PLAIN_BYTES_MAX
 from raftq.client.values.writing import DumpingOnce
 from raftq.requests import PROGRESS_BYTES_MAX
-from raftq.worker.delivery import HandlerDelivery, Rejected, begin_checkpoint, save_checkpoint
+from raftq.worker.delivery import HandlerDelivery, Rejected, begin_checkpoint, commit_checkpoint, save_checkpoint
+from raftq.worker.enqueuing.django_outbox import django_settings
 from raftq.worker.job_state import job_of
 from raftq.worker.threads.thread_pool import LAZY, has_type, name_of
 
@@ -54,7 +55,8 @@ def checkpoint[**P, T](name: str, function: Callable[P, T], /, *args: P.args, **
 
     Raises:
         Rejected: The attempt has already used the name, or the result cannot be saved or does not fit the annotation.
-            A call whose result cannot be saved is still not repeated.
+            A call whose result cannot be saved is still not repeated. Neither is a call that has written in a Django
+            transaction around it, which then has not committed.
         LeaseLost: The job was cancelled before the call. Or the lease has ended, so the result may not be saved.
         TypeError: The call is in a bulk handler, or needs `acheckpoint`.
 
@@ -128,18 +130,46 @@ def _run(call: _Checkpoint, args: tuple[Any, ...], kwargs: dict[str, Any]) -> An
             data = call.begin()
         if data is not None:
             return call.convert(data)
-        result = call.invoke(args, kwargs)
+        with _uncommitted_writes() as connections:
+            result = call.invoke(args, kwargs)
         if inspect.iscoroutine(result):
             result.close()
             raise call.needs_await()
         try:
             with call.saving():
-                call.save(data := call.encode(result))
+                data = call.encode(result)
+            _save(call, data, connections)
         except Rejected:
-            with call.saving():
-                call.save(NO_RESULT)
+            _save_without_result(call, connections)
             raise
     return call.compared(result, call.convert(data))
+
+
+def _uncommitted_writes() -> AbstractContextManager[list[Any]]:
+    if django_settings() is None:
+        return nullcontext([])
+
+    from raftq.worker.enqueuing.django_writes import uncommitted_writes  # few programs need it
+
+    return uncommitted_writes()
+
+
+def _save(call: _Checkpoint, data: bytes, connections: list[Any]) -> None:
+    """connections: those in whose open transactions the function has written. The call counts after their commits."""
+    with call.saving():
+        call.save(data, is_committed=not connections)
+    if connections:
+        from raftq.worker.enqueuing.django_commits import after_all_commits
+
+        after_all_commits(connections, call.commit)
+
+
+def _save_without_result(call: _Checkpoint, connections: list[Any]) -> None:
+    if connections:
+        with suppress(Rejected):  # only the room for the plain marker is reserved
+            _save(call, NO_RESULT, connections)
+            return
+    _save(call, NO_RESULT, [])
 
 
 async def _run_async(call: _Checkpoint, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -275,8 +305,13 @@ class _Checkpoint:
         except Exception as error:  # from the result's own code, such as a lazy field: the call must still be recorded
             raise ValueError(f"reading its result raised {one_line(error)}") from error
 
-    def save(self, data: bytes) -> Any:
-        return self._delivery.call_method(save_checkpoint, (self._name, data), {})
+    def save(self, data: bytes, *, is_committed: bool = True) -> Any:
+        return self._delivery.call_method(save_checkpoint, (self._name, data, is_committed), {})
+
+    def commit(self) -> None:
+        """An error would skip the program's own callbacks. If the job runs again, `convert` reports the failure."""
+        with suppress(Exception):
+            self._delivery.call_method(commit_checkpoint, (self._name,), {})
 
     def needs_await(self) -> TypeError:
         form = "checkpoint" if self._needs_result else "checkpoint_call"
@@ -317,6 +352,12 @@ class _Checkpoint:
         _log.warning_once(text, key=code or getattr(function, "__qualname__", type(function)))
 
     def convert(self, data: bytes) -> Any:
+        if data == UNCOMMITTED:  # skipping the call would lose its rows, and repeating it might charge a card twice
+            raise Rejected(
+                f"the call of checkpoint {self._name!r} was made, but the transaction around it was not seen to "
+                "commit: put the transaction inside the function. To repeat this job's call, rename the checkpoint, "
+                "or edit the dead letter with drop_checkpoints"
+            )
         if self._type is None:
             return None
         if data == NO_RESULT:

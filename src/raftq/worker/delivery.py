@@ -154,7 +154,7 @@ class HandlerDelivery(Delivery):
 
         In the event loop, return its coroutine; in another thread, wait for its result.
         """
-        if method is not save_checkpoint:  # the retry can skip a step that was finished just in time
+        if method not in _CHECKPOINT_WRITES:  # the retry can skip a step that was finished just in time
             self.check_revocation()
         if method.__name__ in _CONFIRMATIONS:
             coroutine = self._confirm(functools.partial(method, self._wrapped, *arguments, **options))
@@ -218,12 +218,18 @@ async def begin_checkpoint(delivery: Delivery, name: str, failed: list[str]) -> 
     return await lease.progress_record().begin(lease, name, failed)
 
 
-async def save_checkpoint(delivery: Delivery, name: str, result: bytes) -> None:
+async def save_checkpoint(delivery: Delivery, name: str, result: bytes, is_committed: bool = True) -> None:
     lease = lease_of(delivery)
-    await lease.progress_record().save(lease, name, result)
+    await lease.progress_record().save(lease, name, result, is_committed=is_committed)
 
 
-_CHECKPOINT_CALLS: dict[str, Callable[..., Any]] = {each.__name__: each for each in (begin_checkpoint, save_checkpoint)}
+async def commit_checkpoint(delivery: Delivery, name: str) -> None:
+    lease = lease_of(delivery)
+    await lease.progress_record().commit(lease, name)
+
+
+_CHECKPOINT_WRITES: tuple[Callable[..., Any], ...] = (save_checkpoint, commit_checkpoint)
+_CHECKPOINT_CALLS = {each.__name__: each for each in (begin_checkpoint, *_CHECKPOINT_WRITES)}
 
 
 def method_named(name: str) -> Callable[..., Any]:

@@ -4,6 +4,9 @@ Without checkpoints, that value is the reported progress itself. With them, it i
 `{"raftq_checkpoints": {name: result}, "progress": reported}`. Nodes do not know this format, and each write replaces
 the whole value. A call whose result was not saved has the marker `{"raftq_no_result": true}` instead.
 
+So has a call whose database transaction has not committed, so that no release takes its result for granted. That result
+waits in an entry named `raftq_uncommitted:NAME`, which older releases keep like any checkpoint.
+
 The record of a job that waits for another release of its program also has the key `raftq_unfit`.
 """
 
@@ -24,6 +27,9 @@ from raftq.requests import PROGRESS_BYTES_MAX, UNFIT_KEY, UnfitWait
 
 _MARKER = {"raftq_no_result": True}
 NO_RESULT = msgspec.msgpack.encode(_MARKER)
+#: What `begin` returns for a call whose transaction was not seen to commit. It is no msgpack, so no result equals it.
+UNCOMMITTED = b""
+_UNCOMMITTED_PREFIX = "raftq_uncommitted:"
 
 
 class ExtendableLease(Protocol):
@@ -65,6 +71,8 @@ class ProgressRecord:
         self._running.difference_update(failed)
         if name in self._unconfirmed:  # its save was interrupted
             await self._confirm(lease, name)
+        if _UNCOMMITTED_PREFIX + name in self._checkpoints:
+            return UNCOMMITTED
         if name in self._checkpoints:
             return msgspec.msgpack.encode(self._checkpoints[name])
         self._check_room({**self._checkpoints, name: _MARKER}, self._reported)
@@ -100,12 +108,16 @@ class ProgressRecord:
                 self._reported = before
                 raise
 
-    async def save(self, lease: ExtendableLease, name: str, result: bytes) -> None:
+    async def save(self, lease: ExtendableLease, name: str, result: bytes, *, is_committed: bool = True) -> None:
         """Add the result of a job checkpoint, given as msgpack, and return when the cluster has confirmed it.
 
+        is_committed: False if the result counts only after `commit`.
         Raises ValueError if the record would be too large, LeaseLost, and Refused.
         """
-        checkpoints = {**self._checkpoints, name: msgspec.msgpack.decode(result)}
+        value = msgspec.msgpack.decode(result)
+        entries = {name: value} if is_committed else {name: _MARKER, _UNCOMMITTED_PREFIX + name: value}
+        checkpoints = self._checkpoints | entries
+
         # A result that is too large must not fail another write, or take the room of another call.
         if self._unconfirmed or self._lock.locked() or len(self._running) > 1:
             with suppress(CodecFailure):  # the write reports it, and `flush` tries again
@@ -114,6 +126,15 @@ class ProgressRecord:
         self._checkpoints = checkpoints
         self._unconfirmed.add(name)
         await self._confirm(lease, name)
+
+    async def commit(self, lease: ExtendableLease, name: str) -> None:
+        """Let an uncommitted result count. Raises like `save`."""
+        value = self._checkpoints[name] = self._checkpoints.pop(_UNCOMMITTED_PREFIX + name)
+        self._unconfirmed.add(name)
+        try:
+            await self._confirm(lease, name)
+        finally:
+            self._checkpoints[name] = value  # even after a refusal, no later write may forget the call
 
     async def save_unfit_wait(self, lease: ExtendableLease, wait: UnfitWait) -> None:
         """Store since when the job waits for another release. Raises ValueError if there is no room, and RaftqError."""
@@ -156,6 +177,7 @@ class ProgressRecord:
                 raise
             except Refused, TypeError, ValueError:
                 del self._checkpoints[name]
+                self._checkpoints.pop(_UNCOMMITTED_PREFIX + name, None)
                 self._unconfirmed.remove(name)
                 raise
         lease.check_held()
