@@ -70,6 +70,7 @@ OPTION_VALUES = {
     "circuit_breaker_seconds": 60.0,
     "dead_letter_queue": "elsewhere",
     "timeout_seconds": 9.0,
+    "progress_timeout_seconds": 8.0,
     "result_seconds": 600.0,
     "keep_log": True,
     "process": True,

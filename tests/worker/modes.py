@@ -85,6 +85,11 @@ def build(mode: str, options: dict[str, Any], handler: dict[str, Any], client: A
                 await delivery.ack()
             case "waits":
                 await wait_until(lambda: exists("go"))
+            case "beats, and then waits":
+                end = time.monotonic() + 2 * handler["progress_timeout_seconds"]
+                await wait_until(lambda: delivery.heartbeat() or time.monotonic() > end)
+                note(f"has beaten, lost {delivery.lost}")
+                await wait_until(lambda: exists("go"))
             case "waits for the stop":
                 await wait_until(lambda: worker.is_stopping)
             case "starts a program":

@@ -23,7 +23,7 @@ DECORATORS = {
     "handler": ({"queue": "jobs", "outbox": False}, set()),
     "bulk_handler": (
         {"queue": "jobs", "size": 2, "wait_seconds": 0, "middleware": True, "outbox": False},
-        {"keep_log", "kind", "prefetch"},
+        {"keep_log", "kind", "prefetch", "progress_timeout_seconds"},
     ),
 }
 

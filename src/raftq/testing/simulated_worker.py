@@ -55,6 +55,8 @@ from raftq.worker.worker import Worker
 #: The simulation reports an endless loop after this many handler runs in a row, each caused by the previous one, for
 #: example as its retry or as a message that it enqueued.
 DEPTH_MAX = 1000
+#: The options that the recorder does not apply.
+_TIMEOUTS = ("timeout_seconds", "progress_timeout_seconds")
 
 #: A queue and a group key.
 _Group = tuple[Key, str | None]
@@ -189,8 +191,8 @@ class SimulatedWorker:
                 handler.resolve()
                 if handler.result_seconds is not None:
                     self._jobs.result_queues.add(key)
-                if handler.work.timeout_seconds:
-                    warn(["timeout_seconds"], f"the {'task' if handler.is_task else 'handler'} {handler.name}")
+                if timeouts := [name for name in _TIMEOUTS if getattr(handler.work, name)]:
+                    warn(timeouts, f"the {'task' if handler.is_task else 'handler'} {handler.name}")
                 if (dead := handler.dead_letter_queue) is not None:
                     self._wanted.setdefault(queue, queue_setup.dead_letter_settings(dead, retries))
                     self._jobs.created_queues |= {self._jobs.names.key(self._namespace, name) for name in (queue, dead)}

@@ -215,17 +215,20 @@ async def begin_checkpoint(delivery: Delivery, name: str, failed: list[str]) -> 
     lease = lease_of(delivery)
     lease.accept_cancellation()  # not at a save, which may follow the job's last work
     lease.check_held()
-    return await lease.progress_record().begin(lease, name, failed)
+    with lease.storing_progress():
+        return await lease.progress_record().begin(lease, name, failed)
 
 
 async def save_checkpoint(delivery: Delivery, name: str, result: bytes, is_committed: bool = True) -> None:
     lease = lease_of(delivery)
-    await lease.progress_record().save(lease, name, result, is_committed=is_committed)
+    with lease.storing_progress():
+        await lease.progress_record().save(lease, name, result, is_committed=is_committed)
 
 
 async def commit_checkpoint(delivery: Delivery, name: str) -> None:
     lease = lease_of(delivery)
-    await lease.progress_record().commit(lease, name)
+    with lease.storing_progress():
+        await lease.progress_record().commit(lease, name)
 
 
 _CHECKPOINT_WRITES: tuple[Callable[..., Any], ...] = (save_checkpoint, commit_checkpoint)

@@ -24,7 +24,7 @@ class JobState:
     #: Limits the delay of that release. The circuit breaker sets it.
     release_seconds_max = math.inf
 
-    #: True if the handler's latest call with this message has lasted as long as its timeout.
+    #: True if the handler's latest call with this message has lasted as long as its timeout, or has stalled.
     has_timed_out = False
     #: Set if that call still runs, and the lease is a lock: the task that waits for the call. See `KeptLocks`.
     kept_lock: asyncio.Task[None] | None = None
@@ -38,6 +38,8 @@ class JobState:
     #: Where the handler's function is running, unless that is the event loop.
     thread_id: int | None = None
     read_process_stack: Callable[[], Awaitable[str]] | None = None
+    #: For a job in a handler process: returns the seconds since that process's last `heartbeat`.
+    read_heartbeat_age: Callable[[], float] | None = None
     #: The handler's `traceback` method.
     find_traceback: Callable[[Delivery, BaseException], str | None] | None = None
 

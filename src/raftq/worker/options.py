@@ -30,6 +30,7 @@ class HandlerOptions(NamedTuple):
     circuit_breaker_seconds: float | None = None
     dead_letter_queue: str | None = None
     timeout_seconds: float | None = None
+    progress_timeout_seconds: float | None = None
     result_seconds: float | None = None
     keep_log: bool | None = None
     process: bool | None = None
@@ -67,6 +68,9 @@ class HandlerOptions(NamedTuple):
 
     def _check(self) -> None:
         check_attempts(self.retries, self.timeout_seconds)
+        check_seconds(progress_timeout_seconds=self.progress_timeout_seconds)
+        if self.progress_timeout_seconds == 0:
+            raise ValueError("progress_timeout_seconds must be more than 0: leave it out for no limit")
         check_seconds(backoff_seconds=self.retry_policy().backoff_seconds)
         check_circuit_breaker(self.circuit_breaker_seconds)
         check_seconds(result_seconds=self.result_seconds)

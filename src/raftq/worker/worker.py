@@ -242,6 +242,7 @@ class Worker:
         backoff_seconds: BackoffOption | None = None,
         retry_on: RetryOn | None = None,
         timeout_seconds: float | None = None,
+        progress_timeout_seconds: float | None = None,
         circuit_breaker_seconds: float | None = None,
         result_seconds: float | None = None,
         priority: int | None = None,
@@ -272,6 +273,7 @@ class Worker:
         backoff_seconds: BackoffOption | None = None,
         retry_on: RetryOn | None = None,
         timeout_seconds: float | None = None,
+        progress_timeout_seconds: float | None = None,
         circuit_breaker_seconds: float | None = None,
         result_seconds: float | None = None,
         priority: int | None = None,
@@ -308,7 +310,7 @@ class Worker:
             priority, delay_seconds, expires_seconds: Defaults for the task's messages, which `using` overrides.
             concurrency, prefetch, lease_seconds, process: As for `handler`. They need a `queue`, whose tasks agree.
             dead_letter_queue: As for `handler`. The tasks of a queue must agree.
-            keep_log: As for `handler`.
+            progress_timeout_seconds, keep_log: As for `handler`.
             group_by: The name of the parameter whose value is the group of each call: text, an integer or a UUID.
                 `using(group=)` overrides it.
             strict_order, max_leased_per_group, fair, max_leased, rate_limit, rate_seconds: As for `handler`. They need
@@ -370,6 +372,7 @@ class Worker:
         retry_on: RetryOn | None = None,
         dead_letter_queue: str | None = None,
         timeout_seconds: float | None = None,
+        progress_timeout_seconds: float | None = None,
         prefetch: int | None = None,
         lease_seconds: float = 30.0,
         groups: Sequence[str] | None = None,
@@ -409,6 +412,8 @@ class Worker:
                 logs a warning. The default is the queue's setting, or else `QUEUE.dead`.
             timeout_seconds: A job that runs longer is cancelled and counts as failed. In a process, the job gets a
                 TimeoutError. A job that keeps running, as in a thread, is abandoned.
+            progress_timeout_seconds: A job that makes no progress for this long fails in the same way, and its process
+                is killed. Each `report`, checkpoint and `heartbeat` of its delivery restarts the time.
             prefetch, lease_seconds, groups: As for `Queue.consume`.
             process: Whether the function runs in one of the worker's processes. By default, it does if the worker
                 has `processes` and the function is not async.

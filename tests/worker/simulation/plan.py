@@ -13,6 +13,8 @@ from raftq.worker.options import QUEUE_SETTINGS as DECLARABLE
 GRACE_SECONDS, TIMEOUT_SECONDS, PAUSE_SECONDS, BACKOFF_SECONDS, EXPIRES_SECONDS = 3.0, 5.0, 1.0, 0.5, 2.0
 #: The duration of a slow job, which is longer than the short leases.
 SLOW_SECONDS = 8.0
+#: With `stalls`: the progress timeout, and the interval between two heartbeats of a job.
+PROGRESS_SECONDS, HEARTBEAT_SECONDS = 3.0, 2.0
 #: Longer than the shortest lease, which must therefore be extended meanwhile.
 CLEANUP_SECONDS = 7.0
 #: The durations of long jobs, and the lease of their queues. Lists take only minutes, since their calls poll.
@@ -40,6 +42,7 @@ HANDLER_OPTIONS = {
     "lease_seconds": (None, [3.0, 6.0, 30.0]),
     "backoff_seconds": (None, [BACKOFF_SECONDS, lambda attempt, _: BACKOFF_SECONDS * 2 ** (attempt - 1)]),
     "timeout_seconds": ("hangs", [TIMEOUT_SECONDS]),
+    "progress_timeout_seconds": ("stalls", [PROGRESS_SECONDS]),
     "circuit_breaker_seconds": ("breaker", [60.0]),
     "retry_on": ("retry-on", [OSError, lambda error: not isinstance(error, KeyError)]),
     "dead_letter_queue": ("retry-on", ["dead"]),

@@ -280,7 +280,8 @@ class Delivery:
             await delivery.report({"rows": 500})
         """
         try:
-            await self._lease.progress_record().report(self._lease, progress)
+            with self._lease.storing_progress():
+                await self._lease.progress_record().report(self._lease, progress)
         except (TypeError, ValueError) as error:
             may_recover = not self.failures or isinstance(error, CodecFailure)  # the report of a retry may fit
             if may_recover:
@@ -289,6 +290,13 @@ class Delivery:
 
         if self.lost:
             raise LeaseLost(self._lease.lost_reason)
+
+    def heartbeat(self) -> None:
+        """Show that the job makes progress, which restarts its `progress_timeout_seconds`.
+
+        The call sends nothing, and waits for nothing. So it needs no `await`, and suits inner loops and any thread.
+        """
+        self._lease.heartbeat()
 
     async def transact(self, operations: Sequence[Operation], *, result: Any = None) -> Transacted:
         """Ack the message and apply further operations in one atomic transaction. Raises the same errors as `ack`.

@@ -7,7 +7,7 @@ with a delivery that the program drops. Only its own methods and `Leases` write 
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from enum import IntEnum, auto
 from typing import Any, NamedTuple, Protocol
 
@@ -48,6 +48,8 @@ class WorkSpec(NamedTuple):
     name: str
     #: Time after which a job is cancelled. None: no timeout.
     timeout_seconds: float | None = None
+    #: Time without a report, a checkpoint or a heartbeat after which a job is cancelled. Only a worker applies it.
+    progress_timeout_seconds: float | None = None
 
     def timeout_error(self) -> TimeoutError:
         return TimeoutError(f"it took longer than timeout_seconds={self.timeout_seconds:g}")
@@ -81,6 +83,13 @@ class LeaseState(IntEnum):
     ACKED = auto()
 
 
+class ProgressListener(Protocol):
+    """A worker's timer for `progress_timeout_seconds`."""
+
+    def on_progress(self) -> None: ...
+    def storing_progress(self) -> AbstractContextManager[None]: ...
+
+
 class LeaseKeeper(Protocol):
     """The part of `Leases` that a lease uses. The `Recorder` has a fake of it."""
 
@@ -91,6 +100,7 @@ class LeaseKeeper(Protocol):
 
     def take(self, lease: Lease, work: WorkSpec) -> bool: ...
     def finish(self, lease: Lease) -> None: ...
+    def limit_guard(self, lease: Lease, seconds: float) -> None: ...
     async def extend(self, leases: Sequence[Lease], progress: bytes | None = None) -> None: ...
     def settle(self, lease: Lease, verb: Verb, options: Mapping[str, Any], linger_seconds: float) -> Awaitable[str]: ...
     def settle_after_outage(self, action: Action, receipt: str, result: bytes) -> None: ...
@@ -137,6 +147,7 @@ class Lease:
     #: A worker sets these fields with the methods at the end of this class.
     _nack_interceptor: NackInterceptor | None = None
     _default_nack_reason: str | None = None
+    _progress_listener: ProgressListener | None = None
 
     def __init__(
         self,
@@ -255,6 +266,15 @@ class Lease:
         if self.record is None:
             self.record = ProgressRecord(self.keeper.coding)
         return self.record
+
+    def heartbeat(self) -> None:
+        """May be called in any thread."""
+        if (listener := self._progress_listener) is not None:
+            listener.on_progress()
+
+    def storing_progress(self) -> AbstractContextManager[None]:
+        """Return the context manager for a report or a job checkpoint, which may wait for the cluster."""
+        return nullcontext() if self._progress_listener is None else self._progress_listener.storing_progress()
 
     def check_held(self) -> None:
         """Raises LeaseLost if the lease is lost, or the message is settled."""
@@ -505,9 +525,13 @@ class Lease:
     def mark_as_job(self) -> None:
         self.is_job = True
 
-    def limit_guard(self, work: WorkSpec) -> None:
-        """While this process is blocked, let the lease guard extend the lease for `work.timeout_seconds` from now."""
-        self.keeper.take(self, work)
+    def limit_guard(self, seconds: float) -> None:
+        """See `Leases.limit_guard`."""
+        if self.guard_slot is not None:
+            self.keeper.limit_guard(self, seconds)
+
+    def set_progress_listener(self, listener: ProgressListener | None) -> None:
+        self._progress_listener = listener
 
     def mark_unstoppable(self) -> None:
         self.is_unstoppable = True

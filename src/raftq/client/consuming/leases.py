@@ -198,6 +198,15 @@ class Leases:
         if (slot := lease.guard_slot) is not None and guard is not None:
             guard.leases.set_limit(slot, 0.0)
 
+    def limit_guard(self, lease: Lease, seconds: float) -> None:
+        """If this process is blocked, have the lease guard extend the lease for at most this long from now.
+
+        May be called in any thread.
+        """
+        guard = self._guard
+        if (slot := lease.guard_slot) is not None and guard is not None:
+            guard.leases.set_limit(slot, monotonic() + seconds)
+
     @contextmanager
     def guard_request(self, queue: str, sent_at: float, request: Mapping[str, Any]) -> Iterator[None]:
         """Register a pending lease request with the lease guard.

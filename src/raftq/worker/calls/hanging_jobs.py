@@ -46,6 +46,8 @@ class RunTimes:
         self.longest_seconds = max(self.longest_seconds, seconds)
 
     def limit_seconds(self, work: WorkSpec) -> float:
+        if work.progress_timeout_seconds is not None:  # the program has said what a hang is
+            return math.inf
         if self.successes >= SUCCESSES_MIN:
             return max(SECONDS_MIN, FACTOR * self.longest_seconds)
         if work.timeout_seconds is not None:  # the program's own limit is better than a guess
@@ -94,7 +96,8 @@ class HangWatch:
             self._times.log.warning(
                 f"{self._work.name} seems to hang. Its stack, with the innermost call last:\n{stack}",
                 f"The {lease_of(delivery).subject} has run for {seconds:.0f} s, and is not interrupted. "
-                "To limit a job, set timeout_seconds. To show that a long job is healthy, call delivery.report()",
+                "To limit a job, set timeout_seconds or progress_timeout_seconds. To show that a long job is healthy, "
+                "call delivery.report()",
             )
 
 

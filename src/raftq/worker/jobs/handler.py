@@ -73,7 +73,7 @@ class Handler:
             raise TypeError(f"{name_of(function)} has a `yield`, so calling it would do nothing: remove the `yield`")
         self.name = name_of(function)
         self.declared_options = options
-        self.work = WorkSpec(self.name, options.timeout_seconds)
+        self.work = WorkSpec(self.name, options.timeout_seconds, options.progress_timeout_seconds)
         #: The program's function. A subclass may call it through an adapter, which then is `_function`.
         self.declared_function = function
         self._function = function
@@ -346,7 +346,7 @@ class Handler:
             result = self._run_tracked(call, deliveries[0])
             _raise_if_all_gave_up(deliveries)
 
-        if work.timeout_seconds is not None and not self.is_async:
+        if (work.timeout_seconds or work.progress_timeout_seconds) and not self.is_async:
             # Report the end of the call from this thread, so that its timeout no longer limits the leases. The event
             # loop may be blocked and see the result much later.
             for delivery in deliveries:

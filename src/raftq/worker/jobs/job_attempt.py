@@ -28,6 +28,7 @@ from raftq.worker.jobs.call_leases import SingleCallLease
 from raftq.worker.jobs.handler import Handler
 from raftq.worker.jobs.handler_context import HandlerContext, Middleware
 from raftq.worker.jobs.job_log import log_finished
+from raftq.worker.jobs.progress_supervisor import ProgressSupervisor
 from raftq.worker.jobs.supervisor import CallSupervisor
 from raftq.worker.processes.messages import JobCrashed, JobNotStarted
 from raftq.worker.threads import django_connections
@@ -147,7 +148,10 @@ class JobAttempt:
         handler.settler.before_call(handler_delivery, delivery, self._retries, context)
 
         lease = SingleCallLease(handler_delivery)
-        supervisor = CallSupervisor(handler, lease, self._work, context)
+        if self._work.progress_timeout_seconds is None:
+            supervisor = CallSupervisor(handler, lease, self._work, context)
+        else:
+            supervisor = ProgressSupervisor(handler, lease, self._work, context)
         outcome = await supervisor.run(partial(self._call, handler_delivery, lease, supervisor))
         if outcome.error is not None:
             return outcome

@@ -225,10 +225,9 @@ class CallSupervisor:
 
     async def _outlast(self, calls: InterruptedCalls, task: asyncio.Task[None]) -> None:
         """Keep the leases while code of the interrupted call runs: all until the timeout, and then only the locks."""
-        deadline = self._deadline
         if self.wait_end != "timed out":
-            await calls.wait(deadline)
-            if failed_frames.job_time() < deadline:
+            await calls.wait(lambda: self._deadline)
+            if failed_frames.job_time() < self._deadline:
                 return
 
         context = self._context
@@ -267,9 +266,12 @@ class CallSupervisor:
 
         may_outlive_task = self._handler.runs_in_thread(self._context)
         self.is_abandoned |= may_outlive_task or not task.done()
-        timeout_error = self._work.timeout_error()
+        timeout_error = self._timeout_error()
         timeout_error.__cause__ = error
         return timeout_error
+
+    def _timeout_error(self) -> TimeoutError:
+        return self._work.timeout_error()
 
 
 def _has_decided(error: BaseException, delivery: Delivery) -> bool:

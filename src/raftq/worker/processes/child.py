@@ -483,6 +483,10 @@ class RemoteDelivery(HandlerDelivery):
 
     cancelled = is_lease_lost = lost
 
+    def heartbeat(self) -> None:
+        if (worker := self._worker) is not None:
+            worker.state.heartbeat()
+
     @property
     def has_ended(self) -> bool:
         return self._worker is None

@@ -136,7 +136,9 @@ class ChildProcess:
                 raise
 
         first = deliveries[0]
-        job_of(first).read_process_stack = self._read_stack
+        job = job_of(first)
+        job.read_process_stack = self._read_stack
+        job.read_heartbeat_age = self._state.heartbeat_age_seconds
         waiting = self._start_thread(self._work, unsent, deliveries)
         try:
             await asyncio.wait([waiting])
@@ -144,7 +146,7 @@ class ChildProcess:
             await self._end_job(waiting, work, deliveries)
             raise
         finally:
-            job_of(first).read_process_stack = None
+            job.read_process_stack = None
 
         try:
             return waiting.result()
@@ -196,7 +198,8 @@ class ChildProcess:
         """Kill the process of a cancelled job, and wait until it has exited."""
         try:
             await self._cleanup.before_kill(work.name, deliveries, waiting, self._interrupt)
-            if not waiting.done() and any(lease_of(delivery).is_cancelled for delivery in deliveries):
+            is_given_up = any(lease_of(each).is_cancelled or job_of(each).has_timed_out for each in deliveries)
+            if is_given_up and not waiting.done():
                 await self._cancel_query(waiting)
         finally:
             self.kill()

@@ -7,6 +7,7 @@ import mmap
 import os
 from multiprocessing import reduction
 from struct import Struct
+from time import monotonic
 from typing import Any
 
 _IS_STOPPING = 0
@@ -19,7 +20,9 @@ _MEMORY_BYTES = 8
 _STACK = 16
 _NUMBER = Struct("Q")
 _STACK_BYTES = 16_000
-SIZE_BYTES = _STACK + _STACK_BYTES
+_HEARTBEAT_AT = _STACK + _STACK_BYTES
+_TIME = Struct("d")
+SIZE_BYTES = _HEARTBEAT_AT + _TIME.size
 
 
 class SharedState:
@@ -53,7 +56,7 @@ class SharedState:
 
     @property
     def is_cancelled(self) -> bool:
-        """Set by the worker before the signal that ends the process of a cancelled job."""
+        """Set by the worker before the signal that ends the process of a job that was cancelled or has stalled."""
         return bool(self._memory[_IS_CANCELLED])
 
     @is_cancelled.setter
@@ -89,11 +92,20 @@ class SharedState:
 
     @property
     def stack(self) -> str:
-        return self._memory[_STACK:SIZE_BYTES].rstrip(b"\0").decode(errors="ignore")
+        return self._memory[_STACK:_HEARTBEAT_AT].rstrip(b"\0").decode(errors="ignore")
 
     @stack.setter
     def stack(self, text: str) -> None:
-        self._memory[_STACK:SIZE_BYTES] = text.encode(errors="replace")[-_STACK_BYTES:].ljust(_STACK_BYTES, b"\0")
+        self._memory[_STACK:_HEARTBEAT_AT] = text.encode(errors="replace")[-_STACK_BYTES:].ljust(_STACK_BYTES, b"\0")
+
+    def heartbeat(self) -> None:
+        """Called in any thread of the child. Both processes have the same monotonic clock."""
+        if len(self._memory) >= SIZE_BYTES:
+            # `pack_into` would clear the field first, and the worker could read that.
+            self._memory[_HEARTBEAT_AT:SIZE_BYTES] = _TIME.pack(monotonic())
+
+    def heartbeat_age_seconds(self) -> float:
+        return monotonic() - float(_TIME.unpack(self._memory[_HEARTBEAT_AT:SIZE_BYTES])[0])
 
     @property
     def memory_bytes(self) -> int:

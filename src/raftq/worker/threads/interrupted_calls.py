@@ -28,12 +28,12 @@ class InterruptedCalls:
         self._deliveries = deliveries
         self._earlier = abandoned_calls().keys()
 
-    async def wait(self, until: float) -> None:
-        """Wait for the executor calls, at most until the `job_time`, and while any lease is held."""
+    async def wait(self, deadline: Callable[[], float]) -> None:
+        """Wait for the executor calls, at most until the deadline, a `job_time`, and while any lease is held."""
         calls = self._executor_calls()
         leases = list(map(lease_of, self._deliveries))
         while not all(call.done() for call in calls):
-            if job_time() >= until or not any(lease.keeper.is_held(lease) for lease in leases):
+            if job_time() >= deadline() or not any(lease.keeper.is_held(lease) for lease in leases):
                 return
             await asyncio.sleep(CHECK_SECONDS)
 

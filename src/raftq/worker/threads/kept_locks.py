@@ -15,7 +15,7 @@ from typing import Any
 from raftq.client.client import AsyncClient
 from raftq.client.consuming import leases
 from raftq.client.consuming.delivery import Delivery, lease_of
-from raftq.client.consuming.lease import Lease, WorkSpec
+from raftq.client.consuming.lease import Lease
 from raftq.client.log import Log
 from raftq.worker.failures.settings_cache import SettingsCache
 from raftq.worker.job_state import job_of
@@ -70,7 +70,7 @@ class KeptLocks:
         for delivery, lease in zip(locks, kept, strict=True):
             job_of(delivery).kept_lock = wait
             lease.shield()  # a cancellation of the message must not end the lease either
-            lease.limit_guard(WorkSpec(name, leases.CANCELLED_SECONDS_MAX))
+            lease.limit_guard(leases.CANCELLED_SECONDS_MAX)
         return True
 
     async def _wait(self, name: str, subject: str, kept: list[Lease], still_runs: Callable[[], bool]) -> None:
