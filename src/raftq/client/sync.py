@@ -2386,6 +2386,13 @@ class SyncDelivery(SyncObject[Delivery]):
         """
         self._loop.run(self._wrapped.report(progress))
 
+    def heartbeat(self) -> None:
+        """Show that the job makes progress, which restarts its `progress_timeout_seconds`.
+
+        The call sends nothing, and waits for nothing. So it needs no `await`, and suits inner loops and any thread.
+        """
+        self._wrapped.heartbeat()
+
     def transact(self, operations: Sequence[Operation], *, result: Any = None) -> Transacted:
         """Ack the message and apply further operations in one atomic transaction. Raises the same errors as `ack`.
 
