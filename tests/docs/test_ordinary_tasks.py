@@ -2,7 +2,6 @@
 
 import asyncio
 import re
-import signal
 import subprocess
 import sys
 import time
@@ -128,7 +127,7 @@ def test_the_first_list_of_a_bulk_handler_is_short_if_its_bodies_are_large(clien
     assert lengths[0] < sum(lengths) == 10
 
 
-def test_a_worker_is_seen_alive_and_pauses_and_resumes_at_signals(client: Client, tmp_path: Path) -> None:
+def test_a_worker_is_seen_alive_and_pauses_and_resumes_by_its_capacity(client: Client, tmp_path: Path) -> None:
     queue = "pings"  # the node remembers the workers of the other tests' queue
     page = (ROOT / "docs/writing-jobs/workers.md").read_text(encoding="utf-8")
     [check] = re.findall(r"`(any\(consumer\.live .*?)`", page)
@@ -145,18 +144,18 @@ def test_a_worker_is_seen_alive_and_pauses_and_resumes_at_signals(client: Client
     client.queue(queue).define()
     assert not is_alive()
 
-    (tmp_path / "crawler.py").write_text(f"{WORKER}@worker.task(queue={queue!r})\ndef ping() -> None: ...")
-    (tmp_path / "pausable.py").write_text(example("workers.md", "Pause one worker"))
-    with subprocess.Popen([sys.executable, "pausable.py"], cwd=tmp_path) as process:
+    capacity = example("workers.md", "Change a worker's capacity while it runs")
+    (tmp_path / "crawler.py").write_text(f"{WORKER}@worker.task(queue={queue!r})\ndef ping() -> None: ...\n{capacity}")
+    with subprocess.Popen([sys.executable, "-m", "raftq", "worker", "crawler"], cwd=tmp_path) as process:
         try:
             run_job()
             assert is_alive()
 
-            process.send_signal(signal.SIGUSR1)
+            (tmp_path / "maintenance").touch()
             wait_until(lambda: not is_alive(), 180, "the pause")
             assert process.poll() is None
 
-            process.send_signal(signal.SIGUSR2)
+            (tmp_path / "maintenance").unlink()
             run_job()
             assert is_alive()
 

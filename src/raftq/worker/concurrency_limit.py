@@ -149,6 +149,11 @@ class ConcurrencyLimit:
                 self.release()
             raise
 
+    @property
+    def is_exceeded(self) -> bool:
+        """Whether more slots are in use than the limit now allows."""
+        return self._free < 0
+
     def remove_slot(self) -> None:
         """Lower the limit by one. If no slot is free, the next one that is released disappears."""
         self._free -= 1

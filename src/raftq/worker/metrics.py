@@ -2,7 +2,7 @@
 
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from concurrent.futures import Future
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, get_args
@@ -52,6 +52,8 @@ class DeliveryCounts:
         self.breakers: Iterable[CircuitBreaker] = ()
         #: The handler processes of that run, if it has any.
         self.processes: ProcessPool | None = None
+        #: The number of jobs that `Worker.capacity` allows, by queue.
+        self.capacities: dict[str, int] = {}
         #: The executor calls that may still be running after their jobs were cancelled.
         self.leftovers = Leftovers()
         #: Called before the `on_stop` hooks if cancelled jobs may have left calls. Set by the owner of the process.
@@ -78,6 +80,7 @@ class DeliveryCounts:
                 _metric("deliveries_total", "counter", "Ended deliveries by outcome.", ended),
                 _metric("handler_seconds_total", "counter", seconds, _by_queue(self.seconds)),
                 _metric("in_hand", "gauge", "Running deliveries.", _by_queue(self.in_hand)),
+                _capacity_metric(self.capacities),
                 _breaker_metric(self.breakers),
                 "" if self.processes is None else _process_metrics(self.processes),
                 *(render() for render in self.other_metrics),
@@ -85,8 +88,13 @@ class DeliveryCounts:
         )
 
 
-def _by_queue(counts: Counter[str]) -> list[tuple[str, float]]:
+def _by_queue(counts: Mapping[str, int]) -> list[tuple[str, float]]:
     return [(f'queue="{queue}"', count) for queue, count in counts.items()]
+
+
+def _capacity_metric(capacities: Mapping[str, int]) -> str:
+    help_text = "How many jobs the worker's capacity function allows."
+    return _metric("capacity", "gauge", help_text, _by_queue(capacities)) if capacities else ""
 
 
 def _breaker_metric(breakers: Iterable[CircuitBreaker]) -> str:

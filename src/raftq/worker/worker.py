@@ -213,6 +213,7 @@ class Worker:
         self._lifespans = Lifespans(self._client.opened)
         self._bindings: list[QueueBinding] = []
         self._middlewares: list[Middleware] = []
+        self._capacity_function: Callable[[str, int], Any] | None = None
         self._run: WorkerRun | None = None
         self._task_queue = queue_name(task_queue)
         #: Whether a task, or a handler without `outbox=False`, has been declared.
@@ -627,6 +628,36 @@ class Worker:
         self._middlewares.append(function)
         return function
 
+    def capacity[C: Callable[[str, int], Any]](self, function: C) -> C:
+        """Register a function that says how many jobs of a queue this worker may run now. It is called once a second.
+
+        A lower number interrupts no job. The worker takes no job before the function has returned. If the function
+        raises or hangs, the last number stays.
+
+        Args:
+            function: Takes the name of a queue, and the number of its jobs or bulk calls that run in this worker. It
+                returns a number, which is rounded down and limited by the queue's `concurrency`. False means 0. True
+                and None mean that `concurrency`. It may be async.
+
+        Raises:
+            TypeError: The function does not take these two arguments.
+            ValueError: The worker already has such a function.
+
+        Example::
+
+            @worker.capacity
+            def capacity(queue: str, running: int) -> bool:
+                return not os.path.exists("/run/maintenance")
+        """
+        try:
+            signature_of(function).bind(None, None)
+        except TypeError as error:
+            raise TypeError(f"a capacity function takes the queue's name and `running`: {error}") from None
+        if self._capacity_function is not None:
+            raise ValueError("a worker has only one capacity function: combine both in one")
+        self._capacity_function = function
+        return function
+
     def on_start[H: Callable[[], Any]](self, function: H) -> H:
         """Register a hook that is called before the first message is leased. If the hook raises, `run` fails.
 
@@ -775,7 +806,15 @@ class Worker:
         headers = worker_headers(self._name, self._app_version)
         replacement = self.max_jobs_per_process, self.max_process_memory_bytes
         limits = Limits(self.concurrency, self.total_concurrency, self.processes if processes else 0, *replacement)
-        run = WorkerRun(bindings, self.counts, limits, self.grace_seconds, self.cleanup_seconds, self._schedules)
+        run = WorkerRun(
+            bindings,
+            self.counts,
+            limits,
+            self.grace_seconds,
+            self.cleanup_seconds,
+            self._schedules,
+            self._capacity_function,
+        )
         self._run = run
         if any(replacement) and processes and not run.has_processes:
             _log.warning("the limits on the jobs and memory of a process have no effect: no job runs in a process")

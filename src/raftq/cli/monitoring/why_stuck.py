@@ -177,7 +177,7 @@ def _print_unserved(unserved: UnservedQueues) -> None:
         names = ", ".join(unserved.names[:SIMILAR_MAX])
         more = len(unserved.names) - SIMILAR_MAX
         echo(f"messages wait, but no worker requests them, in {names}" + (f" and {more:,} more" if more > 0 else ""))
-        echo(f"Start a worker. For details: {suggest('why', unserved.names[0])}")
+        echo(f"Start a worker, or check its @worker.capacity. For details: {suggest('why', unserved.names[0])}")
     if not unserved.is_complete:
         echo(f"not all queues were checked for a missing worker. To check one: {suggest('why', 'QUEUE')}")
 

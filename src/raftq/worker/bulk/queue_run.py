@@ -67,16 +67,20 @@ class RunServices(NamedTuple):
 
 
 class BulkQueueRun:
-    """handlers: the list with the queue's only handler, which a notebook may replace while the worker runs."""
+    """handlers: the list with the queue's only handler, which a notebook may replace while the worker runs.
+    calls: has up to `concurrency` slots, one for each list that is being collected or handled.
+    """
 
-    def __init__(self, queue: str, handlers: Sequence[Handler], concurrency: int, services: RunServices) -> None:
+    def __init__(
+        self, queue: str, handlers: Sequence[Handler], concurrency: int, calls: ConcurrencyLimit, services: RunServices
+    ) -> None:
         assert isinstance(handlers[0], BulkHandler)
         self._queue = queue
         self._handlers = handlers
         self._use(handlers[0])
         self._services = services
         self._context = services.context
-        self._calls = ConcurrencyLimit(concurrency)
+        self._calls = calls
         self._lists_max = concurrency + SETTLING_LISTS_MAX
         #: One task for each list, and one for each message.
         self._lists: set[asyncio.Task[None]] = set()
@@ -249,9 +253,11 @@ class BulkQueueRun:
 
     async def _acquire_slot(self) -> bool:
         """Wait for a slot of the shared limit. Return False if an isolation begins, which waits for these messages,
-        or if the handler has no process.
+        if the handler has no process, or if the worker's capacity has fallen.
         """
         while not self._services.isolation.blocks(self._context.client) and not self._cannot_start_process():
+            if self._calls.is_exceeded:
+                return False
             if await self._services.limit.try_acquire():
                 return True
         return False

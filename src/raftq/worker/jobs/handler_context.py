@@ -1,5 +1,6 @@
 """`HandlerContext`: what the handlers of a running worker share."""
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -39,3 +40,6 @@ class HandlerContext(NamedTuple):
     logs: LogSender
     kept_locks: KeptLocks
     is_stopping: Callable[[], bool] = lambda: False
+    #: With `Worker.capacity`, a queue has its own of these: see `Slots`.
+    start_call: Callable[..., asyncio.Task[None]] = asyncio.create_task
+    has_capacity: Callable[[], bool] = lambda: True

@@ -105,6 +105,9 @@ class Job(NamedTuple):
         return await self.handler.settings.cached(self.client, self.delivery.queue)
 
     async def run(self, after_lone_job: Callable[[], None] | None = None) -> DeliveryOutcome:
+        if after_lone_job is not None and not self.context.has_capacity():  # the suspect may have waited for hours
+            await self.delivery.release()
+            return "released"
         return await JobAttempt(self.handler, self.delivery, self.context, self.free_slot).run(after_lone_job)
 
     async def give_up(self, reason: str) -> DeliveryOutcome:

@@ -118,7 +118,7 @@ class CallSupervisor:
             self._shared_wait = self._context.timer.future(self._may_wait_long)
 
         self._leases.begin(self._before_interruption)
-        task = asyncio.get_running_loop().create_task(self._task_main(call), name=handler.name)
+        task = self._context.start_call(self._task_main(call), name=handler.name)
         if handler.takes_lists:  # the messages may lose their leases while the call still runs
             handler.track_task(task)
         self._started_at = failed_frames.job_time()

@@ -45,6 +45,7 @@ from raftq.worker.metrics import DeliveryCounts
 from raftq.worker.processes.cleanup import Cleanup
 from raftq.worker.processes.worker_import import ProgramWorker
 from raftq.worker.running import idle_diagnostics
+from raftq.worker.running.capacity import Capacity, Slots
 from raftq.worker.running.lease_pacing import LeasePacer
 from raftq.worker.running.slow_start import logged_if_slow
 from raftq.worker.threads import django_connections
@@ -140,10 +141,15 @@ class WorkerRun:
         grace_seconds: float,
         cleanup_seconds: float,
         declared_schedules: schedules.DeclaredSchedules,
+        capacity_function: Callable[[str, int], Any] | None,
     ) -> None:
         self._bindings = bindings
         self._schedules = declared_schedules
         self._counts = counts
+        counts.capacities = {}
+        self._capacity = None if capacity_function is None else Capacity(capacity_function, counts.capacities)
+        #: The `id` of each binding that is set up -> the context of its handlers.
+        self._contexts: dict[int, HandlerContext] = {}
         self._concurrency = limits.concurrency
         self._grace_seconds = grace_seconds
         self._cleanup = Cleanup(cleanup_seconds)
@@ -327,6 +333,8 @@ class WorkerRun:
             for queue, client in queues.items()
             if any(binding.queue == queue and binding.may_have_breaker for binding in self._bindings)
         }
+        if self._capacity is not None:
+            watchers |= {asyncio.create_task(self._unless_stopping(self._capacity.follow(queue))) for queue in queues}
         watchers.add(asyncio.create_task(self._schedules.define_in_new_clusters(self._context.client, queues)))
         self._tasks = tasks
         try:
@@ -354,7 +362,7 @@ class WorkerRun:
         return min(count, self._limits.total_concurrency or count)
 
     def _context_of(self, binding: QueueBinding) -> HandlerContext:
-        return self._context if binding.client is None else self._context._replace(client=binding.client)
+        return self._contexts[id(binding)]
 
     def _client_of(self, binding: QueueBinding) -> AsyncClient:
         return binding.client or self._context.client
@@ -399,6 +407,13 @@ class WorkerRun:
             queue_tasks = _QueueTasks(self._process_limit, binding.concurrency or self._process_count, declared)
         else:
             queue_tasks = _QueueTasks(self._limit, binding.concurrency or self._concurrency, declared)
+        context = self._context._replace(client=self._client_of(binding))
+        if self._capacity is not None:
+            slots = Slots(queue_tasks.working, queue_tasks.concurrency, lambda: queue_tasks.consumer)
+            self._capacity.add(binding.queue, slots)
+            context = context._replace(start_call=slots.start_call, has_capacity=slots.is_open)
+        self._contexts[id(binding)] = context
+
         first = binding.handlers[0]
         if isinstance(first, BulkHandler):
             await self._serve_in_bulk(binding, queue_tasks)
@@ -432,7 +447,8 @@ class WorkerRun:
         context = self._context_of(binding)
         handle = partial(self._handle, binding)
         services = RunServices(context, self._counts, queue_tasks.limit, self._isolation, check_settings, handle)
-        async with BulkQueueRun(binding.queue, binding.handlers, queue_tasks.concurrency, services) as run:
+        concurrency = queue_tasks.concurrency
+        async with BulkQueueRun(binding.queue, binding.handlers, concurrency, queue_tasks.working, services) as run:
             await self._work(binding, queue_tasks, run.consume)
 
     def _start_task(self, binding: QueueBinding, queue_tasks: _QueueTasks) -> None:
@@ -610,7 +626,8 @@ class WorkerRun:
         delivery = None
         options: dict[str, Any] = binding.options | {"prefetch": 0}
         declared = self._declared.get(binding.queue)
-        if declared is not None and not declared.is_ready:
+        lacks_setting = declared is not None and not declared.is_ready
+        if lacks_setting or not self._context_of(binding).has_capacity():
             return
 
         async with queue.consume(**options) as consumer:
