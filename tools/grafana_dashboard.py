@@ -115,6 +115,7 @@ def _workers() -> _Panels:
     finished = _rate("raftq_worker_deliveries_total", _WORKERS)
     seconds = _rate("raftq_worker_handler_seconds_total", _WORKERS)
     breakers = _series("raftq_worker_circuit_breaker_state", f'{_WORKERS},state!="closed"')
+    standing_back = _series("raftq_worker_standing_back", _WORKERS)
     replaced = _rate("raftq_worker_process_replacements_total", _CLIENTS)
     return [
         _chart("Workers", f"count by (queue) ({in_hand})", "queue"),
@@ -122,6 +123,7 @@ def _workers() -> _Panels:
         _chart("Finished jobs", f"sum by (queue, outcome) ({finished})", "queue outcome", "mps"),
         _chart("Mean run time", f"sum by (queue) ({seconds}) / (sum by (queue) ({finished}) > 0)", "queue", "s"),
         _chart("Circuit breakers that are not closed", f"sum by (queue, handler) ({breakers})", "queue handler"),
+        _chart("Workers that stand back", standing_back, "instance handler error"),
         _chart("Processes replaced per minute", f"60 * sum by (reason) ({replaced})", "reason"),
     ]
 

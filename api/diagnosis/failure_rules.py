@@ -3,9 +3,11 @@
 The input is streaks: runs of consecutive jobs without an ack, for a queue and for each of its workers. A few bad
 messages that fail again and again must not be blamed on the queue or on a worker. So the rules count only messages that
 had never failed before, and compare a worker with the other workers of its queue.
+
+A worker that stands back from a handler reports that itself. Its report replaces its streak, and names the handler.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from raftq.api.diagnosis.applications import Application
@@ -18,11 +20,15 @@ from raftq.api.diagnosis.cause_types import (
     Finding,
     Level,
     format_count,
+    format_list,
     format_time,
     make_finding,
     shorten,
 )
+from raftq.api.diagnosis.worker_reports import WorkerReports
 from raftq.api.http import identifiers
+from raftq.api.trackers.failing_workers import FailingHandler
+from raftq.queues.views.trackers.failure_shares import QueueShares
 from raftq.queues.views.trackers.failure_streaks import (
     QUEUE_IDLE_MS,
     SPAN_MS_MIN,
@@ -68,7 +74,8 @@ class FailureFacts(NamedTuple):
     late_acks: str
 
 
-def find(facts: FailureFacts) -> list[Finding]:
+def find(facts: FailureFacts, reports: WorkerReports) -> list[Finding]:
+    """Return the findings of the streaks. `reports` only adds to the number of failing workers."""
     streaks = facts.streaks
     streak = facts.streaks.streak
     linger_ms = _LINGER_LONG_MS if facts.waiting else _LINGER_MS
@@ -79,17 +86,58 @@ def find(facts: FailureFacts) -> list[Finding]:
         for worker, item in streaks.workers.items()
         if _is_reportable(item, facts.now_ms, _LINGER_MS, WORKER_IDLE_MS) and _others_succeed(streaks, item)
     }
+    count = len({*failing, *reports})
     return [
-        _make_finding(
-            "failing-worker",
-            facts,
-            item,
-            "look",
-            worker=worker,
-            who=f"Only `{worker}`" if len(failing) == 1 else f"`{worker}`, as one of {len(failing)} workers,",
-        )
+        _make_finding("failing-worker", facts, item, "look", worker=worker, who=_who(worker, count), of_handler="")
         for worker, item in failing.items()
     ]
+
+
+def credible_reports(reports: WorkerReports, shares: QueueShares | None) -> WorkerReports:
+    """Leave out the handlers that fail so often in other workers that a run of failures may be chance."""
+    credible = {worker: [each for each in items if _is_credible(each, shares)] for worker, items in reports.items()}
+    return {worker: handlers for worker, handlers in credible.items() if handlers}
+
+
+def _is_credible(handler: FailingHandler, shares: QueueShares | None) -> bool:
+    if shares is None:
+        return True
+    tally = shares.handlers.get(handler.name) if shares.handlers else shares.total
+    if tally is None or (failed_elsewhere := tally.failed - handler.failures) < _MESSAGES_MIN:
+        return True
+    return _is_unlikely(handler.failures, failed_elsewhere, tally.acked)
+
+
+def add_reports(key: str, outages: Sequence[Finding], reports: WorkerReports, now_ms: int) -> list[Finding]:
+    """Return the findings of `find`, with one for each worker that has sent a report."""
+    if any(outage.cause.type == "failing-queue" for outage in outages):
+        return list(outages)
+
+    findings = {outage.cause.worker: outage for outage in outages}
+    count = len({*findings, *reports})
+    for worker, (handler, *others) in reports.items():
+        names = format_list([f"`{shorten(other.name)}`" for other in others]) if others else ""
+        findings[worker] = make_finding(
+            "failing-worker",
+            key,
+            handler.since_ms,
+            queue=identifiers.queue_name(key),
+            worker=worker,
+            who=_who(worker, count),
+            attempts=f"{handler.failures:,}",
+            of_handler=f" of `{shorten(handler.name)}`",
+            failed="failed",
+            since=f"since {format_time(handler.since_ms, now_ms)}",
+            reason=handler.error or None,
+            last=f', last with "{shorten(handler.error)}"' if handler.error else "",
+            how=" It leaves such jobs to the others, except for a trial now and then.",
+            details=f" Jobs of {names} fail there too." * bool(names),
+        )
+    return list(findings.values())
+
+
+def _who(worker: str, count: int) -> str:
+    return f"Only `{worker}`" if count == 1 else f"`{worker}`, as one of {count} workers,"
 
 
 def _has_failures(streak: Streak) -> bool:
@@ -112,8 +160,12 @@ def _others_succeed(queue: QueueStreaks, streak: Streak) -> bool:
     """
     acked = streak.acked_meanwhile
     failed = queue.failed_between_acks - streak.failed_before
-    failure_rate = (failed + 1) / (failed + acked + 2)
-    return acked >= max(_OTHERS_ACKED_MIN, failed) and failure_rate ** len(streak.new_messages) < _CHANCE_MAX
+    return acked >= max(_OTHERS_ACKED_MIN, failed) and _is_unlikely(len(streak.new_messages), failed, acked)
+
+
+def _is_unlikely(failures_in_a_row: int, others_failed: int, others_acked: int) -> bool:
+    failure_rate = (others_failed + 1) / (others_failed + others_acked + 2)
+    return failure_rate**failures_in_a_row < _CHANCE_MAX
 
 
 def _failing_queue_cause(facts: FailureFacts, streak: Streak) -> Finding:

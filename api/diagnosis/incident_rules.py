@@ -20,23 +20,27 @@ from raftq.api.diagnosis.cause_types import (
     make_finding,
     shorten,
 )
+from raftq.api.diagnosis.worker_reports import WorkerReports
 from raftq.api.http import identifiers
 from raftq.queues.views.trackers.discards import QueueDiscards
-from raftq.queues.views.trackers.failure_shares import QueueShares
+from raftq.queues.views.trackers.failure_shares import QueueShares, Tally
 from raftq.queues.views.trackers.incidents import CrashLoop, IncidentReads
 from raftq.queues.views.trackers.run_time_trends import Slowdown
 from raftq.queues.views.trackers.wait_outcomes import QueueWaits
 from raftq.requests import EXPIRED_TASK, INVALID_BODY
 
 _OTHER_HANDLERS_MAX: Final = 3
+#: Workers that report a handler explain its incident if it has this many acks for each failure in other workers.
+_ACKS_PER_OTHER_FAILURE: Final = 10
 
 
 class IncidentFacts(NamedTuple):
     key: str
     now_ms: int
     application: Application
-    #: The queue's causes of the types `failing-queue` and `failing-worker`.
+    #: The queue's causes of the types `failing-queue` and `failing-worker` that follow from streaks.
     outages: Sequence[Finding]
+    reports: WorkerReports
 
 
 def find(view: IncidentReads, facts: IncidentFacts) -> Iterator[Finding]:
@@ -64,12 +68,17 @@ def describe_late_acks(shares: QueueShares | None) -> str:
 def _failing_jobs(facts: IncidentFacts, shares: QueueShares, discards: QueueDiscards | None) -> Iterator[Finding]:
     """Yield at most one cause: for the handler with the most failures, or else for the whole queue."""
     names = [name for name, tally in shares.handlers.items() if tally.is_incident(facts.now_ms)]
+    names = [name for name in names if not _is_explained(shares.handlers[name], facts.reports, name)]
     names.sort(key=lambda name: -shares.handlers[name].failed)
     handler = facts.application.only_handler
     if names:
         handler = names.pop(0)
         tally = shares.handlers[handler]
-    elif shares.total is not None and shares.total.is_incident(facts.now_ms):
+    elif (
+        shares.total is not None
+        and shares.total.is_incident(facts.now_ms)
+        and not _is_explained(shares.total, facts.reports)
+    ):
         tally = shares.total
     else:
         return
@@ -110,6 +119,12 @@ def _failing_jobs(facts: IncidentFacts, shares: QueueShares, discards: QueueDisc
         how=f" {expired} not acked before the lease expired.{late}" if tally.expired else "",
         details=details,
     )
+
+
+def _is_explained(tally: Tally, reports: WorkerReports, name: str | None = None) -> bool:
+    """Return whether the tally of a handler, or of the whole queue, would be healthy without the reporting workers."""
+    reported = sum(each.failures for handlers in reports.values() for each in handlers if name in (None, each.name))
+    return reported > 0 and (tally.failed - reported) * _ACKS_PER_OTHER_FAILURE <= tally.acked
 
 
 def _crash_loop(facts: IncidentFacts, loops: Sequence[CrashLoop], late: str) -> Finding:

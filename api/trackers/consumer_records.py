@@ -11,6 +11,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from raftq.api.trackers import worker_starts
+from raftq.api.trackers.failing_workers import FailingWorkers
 from raftq.api.trackers.monitoring_file import MonitoringFile
 from raftq.api.trackers.worker_starts import WorkerStart
 from raftq.queues.views.view import Delivery
@@ -104,6 +105,7 @@ class ConsumerTracker:
         self._count = 0
         #: The queues with over a tenth of all consumers. Their names must not displace the workers of other queues.
         self._crowded: list[_QueueConsumers] = []
+        self.failing = FailingWorkers()
 
     def start(self) -> None:
         """Load the saved activity and start saving periodically. Called when the node begins to serve requests."""
@@ -131,7 +133,14 @@ class ConsumerTracker:
             await self._write(self._file)
 
     def record_request(
-        self, queue: str, worker: str, wall_ms: int, user_agent: str = "", application: str = "", kinds: str = ""
+        self,
+        queue: str,
+        worker: str,
+        wall_ms: int,
+        user_agent: str = "",
+        application: str = "",
+        kinds: str = "",
+        failing: str = "",
     ) -> Consumer:
         """Record a lease request of this worker at `wall_ms`, and return its consumer record."""
         tracked = self._queues.get(queue)
@@ -154,6 +163,8 @@ class ConsumerTracker:
             _record_application(tracked, consumer, application, wall_ms)
         if kinds and kinds not in tracked.kinds and kinds.isascii():
             tracked.kinds = f"{kinds}&{tracked.kinds}"[:_KINDS_CHARACTERS_MAX]
+        if failing or self.failing.reports:
+            self.failing.record(queue, worker, wall_ms, failing)
         now = consumer.asked_at = wall_ms / 1000
         periods = tracked.periods
         if periods and now - periods[-1].ended <= GAP_SECONDS:
@@ -183,9 +194,10 @@ class ConsumerTracker:
         user_agent: str = "",
         application: str = "",
         kinds: str = "",
+        failing: str = "",
     ) -> None:
         """Record that the worker has leased these messages at `wall_ms`."""
-        self.record_request(queue, worker, wall_ms, user_agent, application, kinds).leased += len(messages)
+        self.record_request(queue, worker, wall_ms, user_agent, application, kinds, failing).leased += len(messages)
         period = self._queues[queue].periods[-1]
         if period.waited is None and messages and (first := messages[0]) is not None:
             period.waited = max(wall_ms - first.enqueued_at_ms, 0) / 1000

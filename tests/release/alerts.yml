@@ -184,6 +184,8 @@ tests:
       - {series: 'raftq_causes{job="raftq", instance="n2", type="failing-queue", level="stuck"}', values: "1x5 0x15"}
       - {series: 'raftq_causes{job="raftq", instance="n1", type="failing-queue", level="look"}', values: "3x20"}
       - {series: 'raftq_causes{job="raftq", instance="n1", type="failing-worker", level="look"}', values: "2x20"}
+      - {series: 'raftq_worker_standing_back{instance="web-1:9100", queue="mail", handler="welcome", error="KeyError"}', values: "1x20"}
+      - {series: 'raftq_worker_standing_back{cluster="other", instance="web-2:9100", queue="mail", handler="welcome", error="OSError"}', values: "1x20"}
       - {series: 'raftq_causes{job="raftq", instance="n1", type="long-lease", level="look"}', values: "1x20"}
     alert_rule_test:
       - {eval_time: 4m, alertname: RaftqStuck, exp_alerts: []}
@@ -205,8 +207,10 @@ tests:
           - exp_labels: {severity: warning, job: raftq}
             exp_annotations:
               runbook_url: docs/runbooks.md#raftqworkerfails
-              summary: All jobs fail on 2 of the workers, while the others succeed.
-              description: "`raftq why` names the worker and the error. Stop that worker: it uses up the retries of good messages."
+              summary: Jobs fail on 2 of the workers, while the others succeed.
+              description: >-
+                `welcome` of `mail` fails in web-1:9100 with KeyError. `raftq why` names the worker, the task and the error.
+                Stop that worker: it can use up the retries of good messages.
       - {eval_time: 9m, alertname: RaftqJobRunsLong, exp_alerts: []}
       - eval_time: 11m
         alertname: RaftqJobRunsLong

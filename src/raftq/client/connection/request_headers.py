@@ -1,6 +1,6 @@
 """The headers of a client's requests."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
 
 from raftq import __version__
@@ -12,7 +12,9 @@ from raftq.client.connection.response_outcomes import CLUSTER_HEADER
 from raftq.client.connection.worker_identity import (
     RELEASE_HEADER,
     WORKER_HEADER,
+    FailingHandler,
     process_name,
+    with_failing,
     with_handler,
     with_kinds,
 )
@@ -69,6 +71,11 @@ class RequestHeaders:
             if queue in kinds:
                 headers = with_kinds(headers, kinds[queue])
             self._lease_headers[f"/v1/queues/{queue}/lease"] = Headers(headers)
+
+    def report_failing(self, queue: str, handlers: Iterable[FailingHandler]) -> None:
+        """Name these handlers, and no others, in the queue's further lease requests."""
+        path = f"/v1/queues/{queue}/lease"
+        self._lease_headers[path] = Headers(with_failing(self._lease_headers.get(path, self.with_body), handlers))
 
     def release_for(self, queue: str) -> str | None:
         """Return the release that the lease requests for this queue name."""

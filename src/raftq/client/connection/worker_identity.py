@@ -6,8 +6,9 @@ Nodes use these only for monitoring.
 import os
 import socket
 import time
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import Iterable, Mapping
+from operator import attrgetter
+from typing import Final, NamedTuple
 from urllib.parse import quote, urlencode
 
 from raftq.client.connection import environment
@@ -16,12 +17,29 @@ WORKER_HEADER: Final = "Raftq-Worker"
 APPLICATION_HEADER: Final = "Rq-Application"
 RELEASE_HEADER: Final = "Rq-Release"
 _KINDS_HEADER: Final = "Rq-Kinds"
+_FAILING_HEADER: Final = "Rq-Failing"
 #: With a host name of 64 characters and a process id, a name stays within the 128 characters that a node keeps.
 _NAME_CHARACTERS_MAX: Final = 48
 _VERSION_CHARACTERS_MAX: Final = 64
 _HANDLER_CHARACTERS_MAX: Final = 64
 #: Proxies refuse large headers.
 _KINDS_CHARACTERS_MAX: Final = 2048
+_FAILING_CHARACTERS_MAX: Final = 2048
+_FAILING_HANDLERS_MAX: Final = 3
+#: Limits the name and the error of a failing handler.
+_TEXT_CHARACTERS_MAX: Final = 200
+
+
+class FailingHandler(NamedTuple):
+    """A task or handler that fails only in this worker."""
+
+    name: str
+    #: Number of attempts that have failed in a row, and the wall times of the first and the last.
+    failures: int
+    since_ms: int
+    last_ms: int
+    #: The reason of the last failure.
+    error: str
 
 
 def process_name() -> str:
@@ -67,6 +85,20 @@ def with_kinds(headers: Mapping[str, str], handlers: Mapping[str, str]) -> dict[
     """Return a worker's headers for the leases of a queue. `handlers` maps each kind to the name of its function."""
     names = {kind: name[-_HANDLER_CHARACTERS_MAX:] for kind, name in handlers.items()}
     return {**headers, _KINDS_HEADER: urlencode(names, errors="replace")[:_KINDS_CHARACTERS_MAX]}
+
+
+def with_failing(headers: Mapping[str, str], handlers: Iterable[FailingHandler]) -> dict[str, str]:
+    """Return a worker's headers for the leases of a queue in which these handlers fail. They replace earlier ones."""
+    items = []
+    for handler in sorted(handlers, key=attrgetter("failures"), reverse=True)[:_FAILING_HANDLERS_MAX]:
+        fields = {"failures": handler.failures, "since": handler.since_ms, "last": handler.last_ms}
+        texts = {"handler": handler.name[:_TEXT_CHARACTERS_MAX], "error": handler.error[:_TEXT_CHARACTERS_MAX]}
+        items.append(urlencode({**fields, **texts}, errors="replace"))
+
+    changed = {name: value for name, value in headers.items() if name != _FAILING_HEADER}
+    if items:
+        changed[_FAILING_HEADER] = ",".join(items)[:_FAILING_CHARACTERS_MAX]
+    return changed
 
 
 def with_changed_code(headers: Mapping[str, str]) -> dict[str, str]:
