@@ -24,6 +24,10 @@ class JobState:
     #: Limits the delay of that release. The circuit breaker sets it.
     release_seconds_max = math.inf
 
+    #: While the worker stands back from the job's handler, it either runs the job as a trial, or releases it unstarted.
+    is_trial = False
+    was_left_to_others = False
+
     #: True if the handler's latest call with this message has lasted as long as its timeout, or has stalled.
     has_timed_out = False
     #: Set if that call still runs, and the lease is a lock: the task that waits for the call. See `KeptLocks`.

@@ -11,6 +11,7 @@ from raftq.worker.threads.executor_threads import Leftovers
 
 if TYPE_CHECKING:  # slow to import, and few workers use processes
     from raftq.worker.failures.circuit_breaker import CircuitBreaker
+    from raftq.worker.failures.standing_back import StandingBack
     from raftq.worker.processes.pool import ProcessPool
 
 #: Content type of Prometheus' text format.
@@ -50,6 +51,8 @@ class DeliveryCounts:
         self.seconds: Counter[str] = Counter()
         #: The circuit breakers of the worker's current or last run.
         self.breakers: Iterable[CircuitBreaker] = ()
+        #: The streaks of failed jobs in that run.
+        self.standing_back: StandingBack | None = None
         #: The handler processes of that run, if it has any.
         self.processes: ProcessPool | None = None
         #: The number of jobs that `Worker.capacity` allows, by queue.
@@ -82,6 +85,7 @@ class DeliveryCounts:
                 _metric("in_hand", "gauge", "Running deliveries.", _by_queue(self.in_hand)),
                 _capacity_metric(self.capacities),
                 _breaker_metric(self.breakers),
+                "" if self.standing_back is None else _standing_back_metric(self.standing_back),
                 "" if self.processes is None else _process_metrics(self.processes),
                 *(render() for render in self.other_metrics),
             )
@@ -112,6 +116,18 @@ def _breaker_metric(breakers: Iterable[CircuitBreaker]) -> str:
             counts[f'queue="{breaker.queue}",handler="{name}",state="{state}"'] += state == current
     help_text = "1 for the current state of a handler's circuit breaker."
     return _metric("circuit_breaker_state", "gauge", help_text, counts.items()) if counts else ""
+
+
+def _standing_back_metric(standing_back: StandingBack) -> str:
+    """The label `error` has only the exception's class, since its text may differ for each job, and quote its data."""
+    counts = Counter[str]()
+    for streaks in standing_back.queues.values():
+        for handler in streaks.failing():
+            name = label_value(handler.name)
+            error = label_value(handler.error.partition(":")[0])
+            counts[f'queue="{streaks.queue}",handler="{name}",error="{error}"'] = 1
+    help_text = "1 for a handler that fails only in this worker, which leaves its jobs to the others."
+    return _metric("standing_back", "gauge", help_text, counts.items()) if counts else ""
 
 
 def _process_metrics(processes: ProcessPool) -> str:

@@ -16,6 +16,7 @@ if TYPE_CHECKING:  # a program that only enqueues does not need them
     from raftq.worker.failures.circuit_breaker import CircuitBreakers
     from raftq.worker.failures.failure_log import FailureLog
     from raftq.worker.failures.pause_log import PauseLog
+    from raftq.worker.failures.standing_back import StandingBack
     from raftq.worker.logs.log_sender import LogSender
     from raftq.worker.processes.pool import ProcessPool
     from raftq.worker.threads.kept_locks import KeptLocks
@@ -35,6 +36,7 @@ class HandlerContext(NamedTuple):
     #: The pool of handler processes, or None if no handler runs in a process.
     processes: ProcessPool | None
     breakers: CircuitBreakers
+    standing_back: StandingBack
     pauses: PauseLog
     timer: SharedTimer
     logs: LogSender

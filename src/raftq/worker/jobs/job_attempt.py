@@ -101,6 +101,9 @@ class JobAttempt:
 
             # In an outage, a failed job's message is released, and counts no failure.
             is_outage = breaker is not None and breaker.after_job(delivery, outcome.error, self._retries)
+            may_concern_streak = outcome.error is not None or context.standing_back.queues
+            if may_concern_streak and breaker is None and not handler.takes_lists:
+                context.standing_back.after_job(context.client, delivery, self._work.name, outcome.error)
             try:
                 if outcome.error is not None and job_of(delivery).kept_lock is not None:
                     outcome = await self._keep_lock(outcome)

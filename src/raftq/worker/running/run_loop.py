@@ -35,11 +35,13 @@ from raftq.worker.failures.circuit_breaker import CircuitBreakers, stop_timers_d
 from raftq.worker.failures.decision import DeliveryOutcome
 from raftq.worker.failures.failure_log import FailureLog, log_failed_settlement
 from raftq.worker.failures.pause_log import PauseLog
-from raftq.worker.job_state import attach_job
+from raftq.worker.failures.standing_back import StandingBack
+from raftq.worker.job_state import attach_job, job_of
 from raftq.worker.jobs.handler import Handler
 from raftq.worker.jobs.handler_context import HandlerContext, Middleware
 from raftq.worker.jobs.isolation import Isolation, Job
 from raftq.worker.jobs.job_attempt import JobAttempt
+from raftq.worker.jobs.settler import failure_would_end
 from raftq.worker.logs.log_sender import LogSender
 from raftq.worker.metrics import DeliveryCounts
 from raftq.worker.processes.cleanup import Cleanup
@@ -256,6 +258,7 @@ class WorkerRun:
         self._counts.processes = processes
         self._counts.leftovers = threads.leftovers
         self._counts.breakers = breakers = CircuitBreakers(self._loop.time)
+        self._counts.standing_back = standing_back = StandingBack()
         logs = LogSender()
         self._context = HandlerContext(
             client,
@@ -265,6 +268,7 @@ class WorkerRun:
             middlewares,
             processes,
             breakers,
+            standing_back,
             pauses,
             SharedTimer(),
             logs,
@@ -274,6 +278,7 @@ class WorkerRun:
         try:
             yield
         finally:
+            standing_back.close()
             errors = list[BaseException]()
             if threads.leftovers.has_interrupted_jobs or threads.leftovers.threads:
                 self._counts.on_abandoned_calls()
@@ -512,9 +517,19 @@ class WorkerRun:
                 except StopAsyncIteration:
                     return
                 await self._deliver(binding, queue_tasks, consumer, delivery, slot)
+                if not slot.is_closed and job_of(delivery).was_left_to_others:
+                    await self._rest(binding, queue_tasks, consumer, slot)
             finally:
                 if not slot.is_closed:
                     await self._close_slot(binding, queue_tasks, slot)
+
+    async def _rest(self, binding: QueueBinding, queue_tasks: _QueueTasks, consumer: Consumer, slot: _Slot) -> None:
+        """Wait before the next lease of this queue. Other queues may use the slot of the worker's limit meanwhile."""
+        if slot.is_within_limit:
+            slot.is_within_limit = False
+            queue_tasks.limit.release()
+        if (streaks := self._context.standing_back.of(self._client_of(binding), binding.queue)) is not None:
+            await streaks.rest(consumer, self.stopping)
 
     async def _deliver(
         self, binding: QueueBinding, queue_tasks: _QueueTasks, consumer: Consumer, delivery: Delivery, slot: _Slot
@@ -610,6 +625,10 @@ class WorkerRun:
             return await handler.settler.fail_before_job(delivery, error, context)
         if delivery.deliveries > 1:
             await unfit_jobs.end_wait(delivery, internals.headers_of(context.client).release_for(binding.queue))
+        if context.standing_back.queues and await _leaves_to_others(handler, delivery, context):
+            job_of(delivery).was_left_to_others = True
+            await delivery.release()  # without a delay, so that the job keeps its position
+            return "released"
         if not delivery.failures:
             return await JobAttempt(handler, delivery, context, on_work_done).run()
         # An earlier failure may have been a crash of the worker. If so, the attempt runs without other jobs.
@@ -712,6 +731,17 @@ class WorkerRun:
                 _repeated_log.warning(f"cannot look for the queue {binding.queue}, retrying: {error}")
         _log.info("the queue %s exists", binding.queue)
         await self._set_up_queue(binding)
+
+
+async def _leaves_to_others(handler: Handler, delivery: Delivery, context: HandlerContext) -> bool:
+    """Return whether the worker stands back from this job."""
+    retries, work = await handler.options(delivery, context)
+    streaks = context.standing_back.of(context.client, delivery.queue)
+    if streaks is None:
+        return False
+
+    is_last_attempt = failure_would_end(delivery, retries, handler.settings.latest)
+    return not streaks.admits(work.name, delivery, is_last_attempt=is_last_attempt)
 
 
 def _needs_process(handler: Handler, limits: Limits) -> bool:

@@ -1,0 +1,153 @@
+"""`Streak`: decides whether a worker *stands back* from a handler, and so leaves its jobs to other workers.
+
+A worker that fails at once is always free, so it would get most jobs and most retries. Its own failures look like an
+outage, or like a run of poison messages. So it needs a *proof*: a job that has failed here has succeeded in another
+worker, while no job of that handler has succeeded here. The worker that has succeeded last has no such proof, so one
+worker always remains.
+
+A worker that stands back releases the handler's jobs unstarted. It runs a *trial* now and then, and any job that has
+failed elsewhere since its release, because that job may need this worker. It runs no last attempt.
+
+This module performs no I/O, and reads no clock.
+"""
+
+import math
+from collections import OrderedDict
+from collections.abc import Mapping
+from itertools import islice
+from typing import Literal
+
+#: The worker looks for a proof once this many different jobs have failed.
+JOBS_MIN = 5
+#: Number of jobs that a streak remembers.
+REMEMBERED_MAX = 10_000
+#: The worker runs all jobs again if no other worker finishes or holds one of them this long after a release.
+RELEASE_SECONDS = 20.0
+#: Without a release, a proof lasts this long. All failed jobs may be in their backoff, which by default is no longer.
+PROOF_SECONDS = 300.0
+#: The interval between two trials doubles with each trial that fails, within these bounds.
+TRIAL_SECONDS_MIN = 1.0
+TRIAL_SECONDS_MAX = 30.0
+
+#: Stands for a queue's losses before they were read. A job with this value proves nothing by being gone.
+UNREAD = -math.inf
+
+type Admission = Literal["run", "trial", "release"]
+
+
+class Streak:
+    """The jobs of one handler that have failed in this worker, or were released, since its last success here.
+
+    *Losses* are the messages that have left the queue without an ack, as counted by the queue's totals.
+    """
+
+    def __init__(self) -> None:
+        self.failures = 0
+        self._first_ids: set[str] = set()
+
+        #: Job id -> the queue's losses at a time when the job still existed. The job that was here last is last.
+        self._jobs: OrderedDict[str, float] = OrderedDict()
+        #: Id of each of these jobs that was released -> its failures at the first release.
+        self._released: dict[str, int] = {}
+        #: The jobs that were leased at the last look.
+        self._leased: set[str] = set()
+        #: When the worker has last begun to look for a proof.
+        self._suspected_at = -math.inf
+
+        self._stands_back_until = -math.inf
+        self._next_trial_at = -math.inf
+        self._trial_seconds = TRIAL_SECONDS_MIN
+        self._has_failed_trial = False
+
+    def stands_back(self, now: float) -> bool:
+        return now < self._stands_back_until
+
+    def is_reported(self, now: float) -> bool:
+        """A proof alone is no reason for an alarm: after an outage, another worker may just have succeeded first."""
+        return self._has_failed_trial and self.stands_back(now)
+
+    @property
+    def needs_looks(self) -> bool:
+        return len(self._first_ids) == JOBS_MIN and bool(self._jobs)
+
+    def age_seconds(self, now: float) -> float:
+        """Return for how long the worker has been looking for a proof."""
+        if self.stands_back(now):
+            return now - self._suspected_at
+        return now - max(self._suspected_at, self._stands_back_until)
+
+    def admit(self, job_id: str, failures: int, losses: float, now: float, *, is_last_attempt: bool) -> Admission:
+        """Return what the worker must do with a job that it has leased."""
+        if not self.stands_back(now):
+            self._forget(job_id)  # an ack from this worker would prove nothing
+            return "run"
+
+        has_failed_elsewhere = failures > self._released.get(job_id, failures)
+        wants_trial = has_failed_elsewhere or now >= self._next_trial_at
+        if wants_trial and not is_last_attempt:
+            self._next_trial_at = now + self._trial_seconds
+            self._forget(job_id)
+            return "trial"
+
+        self._stands_back_until = min(self._stands_back_until, now + RELEASE_SECONDS)
+        self._released.setdefault(job_id, failures)
+        self._remember(job_id, losses)
+        return "release"
+
+    def on_failure(self, job_id: str, losses: float, now: float, *, is_trial: bool) -> None:
+        """Call this before the nack, which may itself turn the job into a loss."""
+        if not self.needs_looks:
+            self._suspected_at = now
+        self.failures += 1
+        if len(self._first_ids) < JOBS_MIN:
+            self._first_ids.add(job_id)
+        self._remember(job_id, losses)
+
+        if is_trial:
+            self._has_failed_trial = True
+            self._trial_seconds = min(2 * self._trial_seconds, TRIAL_SECONDS_MAX)
+
+    def sample(self, count: int) -> list[str]:
+        """Return up to twice `count` jobs. Other workers have probably taken the oldest, and take the newest next."""
+        return list(dict.fromkeys([*islice(self._jobs, count), *islice(reversed(self._jobs), count)]))
+
+    def on_look(self, states: Mapping[str, str], losses_before: float, losses_after: float, now: float) -> None:
+        """Judge the states of some jobs, which were read between two reads of the queue's losses."""
+        states = {job_id: state for job_id, state in states.items() if job_id in self._jobs}
+        gone = [self._jobs[job_id] for job_id, state in states.items() if state == "unknown"]
+        leased = {job_id for job_id, state in states.items() if state == "leased"}
+
+        is_proven = "acked" in states.values() or _exceeds_losses(gone, losses_after)
+        is_held_elsewhere = self.stands_back(now) and not leased.isdisjoint(self._leased)  # a long job
+        if is_proven or is_held_elsewhere:
+            self._stands_back_until = now + PROOF_SECONDS
+
+        self._leased = leased
+        for job_id, state in states.items():
+            if state in ("unknown", "acked", "dead"):
+                self._forget(job_id)
+            else:
+                self._jobs[job_id] = losses_before
+
+    def forget_jobs(self) -> None:
+        self._jobs.clear()
+        self._released.clear()
+
+    def _remember(self, job_id: str, losses: float) -> None:
+        self._jobs[job_id] = losses
+        self._jobs.move_to_end(job_id)
+        if len(self._jobs) > REMEMBERED_MAX:
+            self._forget(next(iter(self._jobs)))
+
+    def _forget(self, job_id: str) -> None:
+        self._jobs.pop(job_id, None)
+        self._released.pop(job_id, None)
+
+
+def _exceeds_losses(gone: list[float], losses: float) -> bool:
+    """Without `result_seconds`, an acked job is only gone. But if more jobs have gone since some time than the queue
+    has lost since then, one of them was acked.
+
+    gone: for each job, the queue's losses at a time when the job still existed.
+    """
+    return any(count > losses - earlier for count, earlier in enumerate(sorted(gone, reverse=True), 1))
