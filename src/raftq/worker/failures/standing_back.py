@@ -138,13 +138,27 @@ class QueueStreaks:
     def on_failure(self, name: str, delivery: Delivery, error: BaseException) -> None:
         if (streak := self.streaks.get(name)) is None:
             streak = self.streaks[name] = Streak()
-        streak.on_failure(delivery.id, self._losses, self._now(), is_trial=job_of(delivery).is_trial)
+        job = job_of(delivery)
+        streak.on_failure(delivery.id, self._now(), is_trial=job.is_trial)
+        if job.kept_lock is None:
+            self._remember(streak, delivery)
+        else:  # until then, this worker's own lease would look like another worker's long job
+            streak.on_lock(self._now())
+            job.kept_lock.add_done_callback(lambda _: self._on_lock_end(streak, delivery))
 
         wall_ms = time.time_ns() // 1_000_000
         since_ms = self._last_failures[name].since_ms if name in self._last_failures else wall_ms
         self._last_failures[name] = FailingHandler(name, streak.failures, since_ms, wall_ms, failure_text(error))
         if streak.is_reported(self._now()):
             self._report()
+
+    def _on_lock_end(self, streak: Streak, delivery: Delivery) -> None:
+        streak.on_lock_end()
+        if streak in self.streaks.values() and not lease_of(delivery).is_lost:
+            self._remember(streak, delivery)
+
+    def _remember(self, streak: Streak, delivery: Delivery) -> None:
+        streak.remember(delivery.id, self._losses)
         self._watch_if_needed(streak)
 
     async def rest(self, consumer: Consumer, stopping: asyncio.Event) -> None:

@@ -8,6 +8,9 @@ worker always remains.
 A worker that stands back releases the handler's jobs unstarted. It runs a *trial* now and then, and any job that has
 failed elsewhere since its release, because that job may need this worker. It runs no last attempt.
 
+A job whose timed-out thread keeps a lock cannot succeed elsewhere. So a worker with several such locks stands back on
+*probation*, in which the jobs that it releases can give the proof. It runs no trial, which could take another lock.
+
 This module performs no I/O, and reads no clock.
 """
 
@@ -25,6 +28,9 @@ REMEMBERED_MAX = 10_000
 RELEASE_SECONDS = 20.0
 #: Without a release, a proof lasts this long. All failed jobs may be in their backoff, which by default is no longer.
 PROOF_SECONDS = 300.0
+#: A timeout that leaves the worker with this many locks begins a probation of this length.
+LOCKS_MIN = 5
+PROBATION_SECONDS = 5.0
 #: The interval between two trials doubles with each trial that fails, within these bounds.
 TRIAL_SECONDS_MIN = 1.0
 TRIAL_SECONDS_MAX = 30.0
@@ -44,6 +50,7 @@ class Streak:
     def __init__(self) -> None:
         self.failures = 0
         self._first_ids: set[str] = set()
+        self._locks = 0
 
         #: Job id -> the queue's losses at a time when the job still existed. The job that was here last is last.
         self._jobs: OrderedDict[str, float] = OrderedDict()
@@ -54,17 +61,18 @@ class Streak:
         #: When the worker has last begun to look for a proof.
         self._suspected_at = -math.inf
 
-        self._stands_back_until = -math.inf
+        self._proven_until = -math.inf
+        self._probation_until = -math.inf
         self._next_trial_at = -math.inf
         self._trial_seconds = TRIAL_SECONDS_MIN
         self._has_failed_trial = False
 
     def stands_back(self, now: float) -> bool:
-        return now < self._stands_back_until
+        return now < self._proven_until or now < self._probation_until
 
     def is_reported(self, now: float) -> bool:
         """A proof alone is no reason for an alarm: after an outage, another worker may just have succeeded first."""
-        return self._has_failed_trial and self.stands_back(now)
+        return now < self._proven_until and (self._has_failed_trial or self._locks >= LOCKS_MIN)
 
     @property
     def needs_looks(self) -> bool:
@@ -72,9 +80,9 @@ class Streak:
 
     def age_seconds(self, now: float) -> float:
         """Return for how long the worker has been looking for a proof."""
-        if self.stands_back(now):
+        if now < self._proven_until:
             return now - self._suspected_at
-        return now - max(self._suspected_at, self._stands_back_until)
+        return now - max(self._suspected_at, self._proven_until)
 
     def admit(self, job_id: str, failures: int, losses: float, now: float, *, is_last_attempt: bool) -> Admission:
         """Return what the worker must do with a job that it has leased."""
@@ -84,28 +92,36 @@ class Streak:
 
         has_failed_elsewhere = failures > self._released.get(job_id, failures)
         wants_trial = has_failed_elsewhere or now >= self._next_trial_at
-        if wants_trial and not is_last_attempt:
+        is_risky = is_last_attempt or self._locks >= LOCKS_MIN
+        if wants_trial and not is_risky:
             self._next_trial_at = now + self._trial_seconds
             self._forget(job_id)
             return "trial"
 
-        self._stands_back_until = min(self._stands_back_until, now + RELEASE_SECONDS)
+        self._proven_until = min(self._proven_until, now + RELEASE_SECONDS)
         self._released.setdefault(job_id, failures)
-        self._remember(job_id, losses)
+        self.remember(job_id, losses)
         return "release"
 
-    def on_failure(self, job_id: str, losses: float, now: float, *, is_trial: bool) -> None:
-        """Call this before the nack, which may itself turn the job into a loss."""
+    def on_failure(self, job_id: str, now: float, *, is_trial: bool) -> None:
         if not self.needs_looks:
             self._suspected_at = now
         self.failures += 1
         if len(self._first_ids) < JOBS_MIN:
             self._first_ids.add(job_id)
-        self._remember(job_id, losses)
 
         if is_trial:
             self._has_failed_trial = True
             self._trial_seconds = min(2 * self._trial_seconds, TRIAL_SECONDS_MAX)
+
+    def on_lock(self, now: float) -> None:
+        self._locks += 1
+        if self._locks >= LOCKS_MIN:
+            self._suspected_at = now
+            self._probation_until = now + PROBATION_SECONDS
+
+    def on_lock_end(self) -> None:
+        self._locks -= 1
 
     def sample(self, count: int) -> list[str]:
         """Return up to twice `count` jobs. Other workers have probably taken the oldest, and take the newest next."""
@@ -118,9 +134,9 @@ class Streak:
         leased = {job_id for job_id, state in states.items() if state == "leased"}
 
         is_proven = "acked" in states.values() or _exceeds_losses(gone, losses_after)
-        is_held_elsewhere = self.stands_back(now) and not leased.isdisjoint(self._leased)  # a long job
+        is_held_elsewhere = now < self._proven_until and not leased.isdisjoint(self._leased)  # a long job
         if is_proven or is_held_elsewhere:
-            self._stands_back_until = now + PROOF_SECONDS
+            self._proven_until = now + PROOF_SECONDS
 
         self._leased = leased
         for job_id, state in states.items():
@@ -133,7 +149,8 @@ class Streak:
         self._jobs.clear()
         self._released.clear()
 
-    def _remember(self, job_id: str, losses: float) -> None:
+    def remember(self, job_id: str, losses: float) -> None:
+        """Call this just before a job leaves the worker. Its nack may itself turn it into a loss."""
         self._jobs[job_id] = losses
         self._jobs.move_to_end(job_id)
         if len(self._jobs) > REMEMBERED_MAX:
