@@ -21,7 +21,7 @@ import msgspec
 
 import raftq
 from raftq.chaos.alarms import find_alarms
-from raftq.chaos.checkers import get_workload, standby, transfers
+from raftq.chaos.checkers import get_workload, ledgers, standby, transfers
 from raftq.chaos.checkers.workload import Op, OpResult, Script
 from raftq.chaos.clients import SHORT_TIMEOUTS, Client, drain_queue
 from raftq.chaos.clusters import faketime
@@ -31,6 +31,7 @@ from raftq.chaos.clusters.packets.cluster import PacketCluster
 from raftq.chaos.clusters.remote import RemoteCluster
 from raftq.chaos.history import Fault, Phase, Run, Writer
 from raftq.chaos.history import Final as LastLine
+from raftq.chaos.ledger_deployment import LedgerDeployment
 from raftq.chaos.nemeses import NEMESES
 from raftq.chaos.nemeses.nemesis import Nemesis, NemesisContext, Restarter, Target
 from raftq.chaos.plan import Plan, check_names, check_supported, parse_nemeses, wanted_capabilities
@@ -154,6 +155,11 @@ class Runner:
                 programs = create(self._cluster, self._history, self._operations, lambda: self._is_stopping)
                 clients.append(asyncio.create_task(programs.run(DRAIN_SECONDS)))
             tasks += clients
+            if self.plan.workload == ledgers.NAME:
+                deployment = self._ledger_deployment()
+                clients.append(asyncio.create_task(deployment.run(DRAIN_SECONDS)))
+                tasks.append(clients[-1])
+                await deployment.is_deployed.wait()
             await self._run_nemeses()
             if not await self._heal():
                 self._history.write(LastLine(errors=[*self._errors, *self._defects()]))
@@ -174,7 +180,8 @@ class Runner:
             self._enter_phase("end")
             await self._finish(drain)
             with suppress(NotApplied, OutcomeUnknown):  # if a queue remains, the next run on this cluster reports it
-                for queue in (*await self._drained_queues(setup), *self._workload.program_queues):
+                of_programs = *self._workload.program_queues, *self._workload.unprepared_queues
+                for queue in (*await self._drained_queues(setup), *of_programs):
                     await setup.client.delete_queue(queue)
         finally:
             for task in tasks:
@@ -207,7 +214,8 @@ class Runner:
         Raises Unsupported if one already exists, since someone may need its messages.
         """
         queues = {**self._workload.queues, **{queue: {} for queue in self._workload.program_queues}}
-        if existing := {*queues, *self._workload.implicit_queues} & await _queue_names(setup):
+        names = {*queues, *self._workload.implicit_queues, *self._workload.unprepared_queues}
+        if existing := names & await _queue_names(setup):
             raise Unsupported(f"the cluster has a queue {min(existing)}: delete it, or use another cluster")
         for queue, settings in queues.items():
             await setup.client.define_queue(queue, settings)
@@ -224,6 +232,14 @@ class Runner:
             patience=patience,
             to_followers=self.plan.clients == "followers",
         )
+
+    def _ledger_deployment(self) -> LedgerDeployment:
+        async def kill_leader() -> None:
+            if self._cluster.why_unsupported("kill") is None:
+                await self._inject_fault("failover", NEMESES["kill"], "leader", random.Random(self.plan.seed), 1.0)
+
+        shared = self._cluster, self._history, self._operations
+        return LedgerDeployment(*shared, lambda: self._is_stopping, seed=self.plan.seed, kill_leader=kill_leader)
 
     def _scripts(self) -> Iterator[tuple[str, Script]]:
         for prefix, (count, script) in self._workload.clients.items():

@@ -39,7 +39,7 @@ from raftq.chaos.history_db import HistoryDb
 WORKLOADS: Final[dict[str, Workload]] = {
     "queue": total_queue.UNIQUE,
     "groups": groups.WORKLOAD,
-    "ledgers": ledgers.WORKLOAD,
+    ledgers.NAME: ledgers.WORKLOAD,
     "max-leased": lease_limits.WORKLOAD,
     "large": total_queue.LARGE,
     "dedup": dedup.WORKLOAD,
@@ -94,6 +94,7 @@ PROGRAM_CHECKERS: Final[dict[str, Callable[[HistoryDb], Verdict]]] = {
 _CHECKERS_BY_WORKLOAD: Final[dict[str, dict[str, Callable[[HistoryDb], Verdict]]]] = {
     standby.NAME: DRILL_CHECKERS,
     programs.NAME: PROGRAM_CHECKERS,
+    ledgers.NAME: {"deployment": ledgers.check_deployment, **CHECKERS},
     transfers.NAME: {"jobs": transfers.check_jobs, "expiries": transfers.check_expiries, **CHECKERS},
 }
 

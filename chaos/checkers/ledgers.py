@@ -2,14 +2,22 @@
 
 Each group is the ledger of an account. Its entries fail, are rejected or expire until they are dead. One client
 redrives the dead letters, and another skips the failed entries of one account.
+
+A second queue gets its order only from the code of real workers: see `chaos/ledger_deployment.py`.
 """
 
+import itertools
+import math
 import random
+from collections import defaultdict
 from typing import Final
 
 from raftq.chaos.checkers.verdict import Findings, Verdict
 from raftq.chaos.checkers.workload import Op, Sleep, Steps, Workload, unique_keys
 from raftq.chaos.history_db import HistoryDb
+
+NAME: Final = "ledgers"
+DEPLOYED: Final = "deployed-ledgers"
 
 _QUEUE: Final = "ledgers"
 _DEAD: Final = "failed-entries"
@@ -38,6 +46,13 @@ FROM (SELECT *, max(done) OVER (PARTITION BY grp ORDER BY numbered ROWS BETWEEN 
 WHERE started < last_done"""
 _RETURNED: Final = """SELECT count(DISTINCT key) FROM leased JOIN enqueued e USING (key, queue)
 WHERE queue = ? AND leased.numbered > e.numbered"""
+#: One producer sends the entries of `DEPLOYED`. An entry with an unknown outcome has no certain place, and is left out.
+_SUBMITTED: Final = """SELECT entry.value FROM op, json_each(given, '$.keys') entry
+WHERE kind = 'submit' AND outcome = 'ok' ORDER BY op.id, entry.key"""
+_RUNS: Final = """SELECT json_extract(given, '$.key'), min(id), min(began), min(CASE kind WHEN 'job' THEN ended END)
+FROM op WHERE kind IN ('job', 'failed-job') GROUP BY 1"""
+_LEFT: Final = "SELECT min(json_extract(got, '$.messages')) FROM op WHERE kind = 'inspect'"
+_CONTINUED: Final = "SELECT count(*) FROM op WHERE kind = 'continued-adoption'"
 
 
 def _produce(client: str, rng: random.Random) -> Steps:
@@ -72,7 +87,7 @@ def _skip(_client: str, rng: random.Random) -> Steps:
 
 
 WORKLOAD: Final = Workload(
-    summary="a group stops at a failed message, until it is redriven or skipped",
+    summary="a group stops at a failed message, until it is redriven or skipped; workers declare an order",
     queues={
         _QUEUE: {
             "strict_order": True,
@@ -86,6 +101,7 @@ WORKLOAD: Final = Workload(
     },
     redriven_queues=(_DEAD,),
     clients={"p": (2, _produce), "w": (5, _work), "r": (1, _redrive), "s": (1, _skip)},
+    unprepared_queues=(DEPLOYED,),
 )
 
 
@@ -99,3 +115,31 @@ def check(db: HistoryDb) -> Verdict:
     returned = sum(db.scalar(_RETURNED, queue) for queue in queues)
     summary = f"in order, with {returned:,} redriven messages" if queues else "no queue with strict_order"
     return findings.verdict("messages overtook an earlier one of their group", summary)
+
+
+def check_deployment(db: HistoryDb) -> Verdict:
+    """Check that each entry of `DEPLOYED` has run, and that none began before the previous one of its account ended."""
+    accounts = defaultdict[str, list[str]](list)
+    for (key,) in db.query(_SUBMITTED):
+        accounts[key.partition("/")[0]].append(key)
+    if not accounts:
+        return Verdict("valid", "no deployment")
+
+    runs = {key: (op, began) for key, op, began, _ in db.query(_RUNS)}
+    done = {key: ended for key, _, _, ended in db.query(_RUNS) if ended is not None}
+    is_empty = db.scalar(_LEFT) == 0
+
+    findings = Findings(db)
+    for keys in accounts.values():
+        for earlier, key in itertools.pairwise(keys):
+            if key in runs and runs[key][1] < done.get(earlier, math.inf):
+                findings.add(f"{key} began before {earlier} was done", runs[key][0])
+        for key in keys:
+            if is_empty and key not in done:
+                findings.add(f"lost: {key}")
+
+    if not is_empty and not findings.count:
+        return Verdict("undecided", "the workers did not empty their queue")
+
+    summary = f"{len(done):,} entries in order; {'a' if db.scalar(_CONTINUED) else 'no'} new leader was seen adopting"
+    return findings.verdict("entries were lost or out of order", summary)

@@ -64,6 +64,8 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
     last: tuple[Op, ...] = ()
     #: The queues of `chaos/programs.py`, which runs if there are any. They are created and deleted, but not drained.
     program_queues: tuple[str, ...] = ()
+    #: Like `program_queues`, but the programs create them.
+    unprepared_queues: tuple[str, ...] = ()
 
 
 def unique_keys(client: str) -> Iterator[str]:

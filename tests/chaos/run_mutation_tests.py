@@ -56,8 +56,8 @@ def run_once(mutation: Mutation, seed: int, *, unmodified: bool) -> Analysis:
         if not unmodified:
             stack.enter_context(_environment(mutation.environment()))
         try:
-            if any(edit.module.startswith("client.") for edit in mutation.edits):
-                # This process has already imported the correct client.
+            if any(edit.module.startswith(("client.", "worker.")) for edit in mutation.edits):
+                # This process has already imported the correct client and worker.
                 with ProcessPoolExecutor(1, get_context("spawn")) as pool:
                     pool.submit(_run, plan, folder).result()
             else:

@@ -1,4 +1,4 @@
-"""The checker of strict order, on histories in which the first of two jobs of a group is rejected."""
+"""The checkers of strict order, on histories with two jobs of a group."""
 
 from pathlib import Path
 from typing import Any
@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from raftq.chaos.checkers import check
+from raftq.chaos.checkers.ledgers import DEPLOYED
 from raftq.chaos.history import AnyLine, Complete, Invoke, Run
 from tests.chaos.histories import write
 
@@ -56,3 +57,30 @@ def test_a_job_waits_until_the_earlier_one_is_acked_or_skipped(tmp_path: Path, s
     verdicts = check(write(tmp_path / "history.jsonl", lines)).verdicts
 
     assert (verdicts["ledgers"].outcome, verdicts["groups"].outcome) == (outcome, "valid")
+
+
+@pytest.mark.parametrize(
+    ("runs", "left", "outcome"),
+    [
+        ([("job", "7/1", 2, 3), ("job", "7/2", 4, 5)], 0, "valid"),
+        ([("failed-job", "7/1", 2, 3), ("job", "7/1", 4, 5), ("job", "7/1", 6, 7), ("job", "7/2", 8, 9)], 0, "valid"),
+        ([("job", "7/1", 2, 5), ("job", "7/2", 3, 4)], 0, "violated"),
+        ([("failed-job", "7/1", 2, 3), ("job", "7/2", 4, 5), ("job", "7/1", 6, 7)], 0, "violated"),
+        ([("job", "7/2", 2, 3)], 1, "violated"),
+        ([("job", "7/1", 2, 3)], 0, "violated"),
+        ([("job", "7/1", 2, 3)], 1, "undecided"),
+    ],
+)
+def test_an_entry_of_a_real_worker_begins_after_the_earlier_one_has_succeeded(
+    tmp_path: Path, runs: list[tuple[str, str, int, int]], left: int, outcome: str
+) -> None:
+    steps: list[tuple[str, dict[str, Any], int, int]] = [("submit", {"keys": ["7/1", "7/2"]}, 0, 1)]
+    steps += [(kind, {"key": key}, began, ended) for kind, key, began, ended in runs]
+    steps.append(("inspect", {}, 10, 11))
+
+    lines: list[AnyLine] = [Run(workload="ledgers", nemeses=[], cluster="local", seconds=9, seed=1, command="again")]
+    for number, (op, given, began, ended) in enumerate(steps, 1):
+        lines.append(Invoke(at=began, id=number, client="c", op=op, queue=DEPLOYED, given=given))
+        lines.append(Complete(at=ended, id=number, outcome="ok", got={"messages": left} if op == "inspect" else {}))
+
+    assert check(write(tmp_path / "history.jsonl", lines)).verdicts["deployment"].outcome == outcome
