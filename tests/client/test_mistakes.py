@@ -3,13 +3,15 @@
 import asyncio
 import logging
 from datetime import UTC, datetime, timedelta
+from typing import Any
 from zoneinfo import ZoneInfo
 
 import pytest
 
-from raftq import Backoff, NewMessage, QueueSettings, Refused, Schedule, Worker
+from raftq import Backoff, Client, NewMessage, QueueSettings, Refused, Schedule, Worker
 from raftq.client import models
 from raftq.client.operations import queues
+from raftq.testing import Recorder
 from raftq.worker.threads import thread_pool
 from tests.support.waiting import until
 from tests.worker.helpers import QUEUE
@@ -40,12 +42,35 @@ async def test_define_if_missing_is_silent_if_the_queue_has_the_settings(client,
     assert warned("if_missing") == []
 
 
-@pytest.mark.parametrize("wrap", [lambda message: message, lambda message: [message]])
-async def test_a_new_message_as_a_body_is_stored_with_a_warning(client, warned, wrap):
-    for _ in range(2):
-        await client.queue("jobs").enqueue(wrap(NewMessage(body=7, priority=1)))
-    assert len(warned("was passed as a body")) == 1
-    assert (await client.peek("jobs")).messages[0].body == wrap({"body": 7, "priority": 1})
+@pytest.mark.parametrize("wrap", [lambda message: message, lambda message: [message], lambda message: (message,)])
+def test_a_new_message_as_a_body_is_refused(wrap):
+    worker = Worker()
+
+    @worker.handler("jobs")
+    def job(body: Any) -> None: ...
+
+    @worker.handler("deliveries")
+    def raw(delivery) -> None: ...
+
+    with Recorder() as recorder, Client() as client:
+        for send in client.queue("jobs").enqueue, job.enqueue, job.message, raw.enqueue:
+            with pytest.raises(TypeError, match=r"cannot be a body.*enqueue_many"):
+                send(wrap(NewMessage(body=7, priority=1)))
+        assert not recorder.messages
+
+
+def test_a_handler_that_declares_new_messages_gets_them():
+    worker, got = Worker(), []
+    message = NewMessage(body=7, priority=1)
+
+    @worker.handler("jobs")
+    def forward(messages: list[NewMessage]) -> None:
+        got.extend(messages)
+
+    with Recorder(run=worker):
+        forward.enqueue([message])
+        forward.enqueue([])
+    assert got == [message]
 
 
 @pytest.mark.parametrize(

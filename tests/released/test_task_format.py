@@ -96,6 +96,17 @@ def test_the_released_message_with_types_becomes_its_call():
         assert repr(recorder.messages[0].run(record)) == repr((EVENT, 1))
 
 
+def test_described_keys_have_their_released_form():
+    event = {7: {UUID(int=7): Decimal("9.90")}, 8: {AT.date(): 1}, 9: [{AT: 1}, {AT.time(): 1}, {Decimal("1.0"): 1}]}
+    notes = {
+        "7": ["uuid", {"00000000-0000-0000-0000-000000000007": "decimal"}],
+        "8": ["date", {}],
+        "9": {"0": ["datetime", {}], "1": ["time", {}], "2": ["decimal", {}]},
+    }
+    message = record.message(event, 1)
+    assert (message.body["raftq-types"], message.attributes) == ({"event": ["int", notes]}, NOTED_ATTRIBUTES)
+
+
 def test_the_message_in_the_reference_is_that_of_its_call():
     [block] = blocks.of(blocks.ROOT / "docs/reference/task-rules.md")
     untyped_bill = Worker().task(name="shop.bill")(lambda order: order)

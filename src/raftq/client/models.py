@@ -59,6 +59,12 @@ _COPIED_TYPES: dict[type, type] = {dict: _CopiedDict, list: _CopiedList}
 _PLAIN_TYPES = {copied: plain for plain, copied in _COPIED_TYPES.items()}
 
 
+MESSAGE_AS_BODY = (
+    "a NewMessage, or a list of them, cannot be a body, since its options would have no effect: pass the body and the "
+    "options to enqueue, or call enqueue_many([NewMessage(...)]) of a queue"
+)
+
+
 def as_copied(body: Any) -> Any:
     """Mark a body that raftq has copied already, or encodes at once, so that a `NewMessage` does not traverse it again.
 
@@ -100,10 +106,7 @@ class NewMessage(MessageFields, omit_defaults=True, repr_omit_defaults=True, kw_
             )
         is_list = type(self.body) in (list, tuple, _CopiedList)
         if isinstance(self.body[0] if is_list and self.body else self.body, NewMessage):
-            _log.warning_once(
-                "a NewMessage, or a list of them, was passed as a body. It is stored as JSON, and its options have no "
-                "effect: call enqueue_many([NewMessage(...)]), or pass the body and the options to enqueue"
-            )
+            raise TypeError(MESSAGE_AS_BODY)
         if self.delay_seconds is not None or self.expires_seconds is not None:
             check_seconds(delay_seconds=self.delay_seconds, expires_seconds=self.expires_seconds)
         if self.eta is not None:

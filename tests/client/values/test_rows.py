@@ -205,6 +205,31 @@ def test_a_partly_loaded_row_reaches_every_kind_of_step_with_its_own_keys_only(e
     assert received == (takes(**WITHOUT_CENTS) if takes in (Plain, Strict, Packed) else WITHOUT_CENTS)
 
 
+@dataclass
+class Charge:
+    id: int
+    status: str
+    revision: int
+    cents: int = 0
+
+
+@pytest.mark.parametrize(("takes", "runs"), [(Charge, 0), (Plain, 1), (Bill, 1)])
+@with_memory_node
+async def test_a_next_task_gets_no_default_for_an_unloaded_column_and_no_warning(client, engine, takes, runs, caplog):
+    worker = Worker(client)
+    _, take, got = steps(worker, None, takes=takes)
+
+    @worker.task
+    async def find():
+        return loaded_without(engine, "cents")
+
+    await find.using(then=take.with_result()).aenqueue()
+    await drain(worker)
+
+    assert len(got) == runs
+    assert ("Bill.cents is not loaded" in caplog.text, "lacks columns" in caplog.text) == (not runs, False)
+
+
 def assert_lacks_cents(bill):
     assert bill.id is not None
     with pytest.raises(sqlalchemy.exc.InvalidRequestError, match=r"Bill.cents .* added to Bill later. Load the row by"):

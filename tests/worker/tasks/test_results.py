@@ -211,11 +211,12 @@ async def test_a_step_whose_result_would_change_its_class_is_rejected(client):
 
 
 @with_memory_node
-async def test_the_next_step_warns_if_only_its_own_annotation_is_ambiguous(client, caplog):
-    worker, got = Worker(client), []
+async def test_the_next_step_of_another_worker_warns_if_only_its_own_annotation_is_ambiguous(client, caplog):
+    worker, other, got = Worker(client), Worker(client, task_queue="other"), []
     give = returning(worker, Declined, Declined(order=1))
-    await give.using(then=taking(worker, Approved | Declined, got).with_result()).aenqueue()
+    await give.using(then=taking(other, Approved | Declined, got).with_result()).aenqueue()
     await drain(worker)
+    await drain(other)
     assert (got, "Declined has the same JSON" in caplog.text) == ([Approved(order=1)], True)
 
 

@@ -116,7 +116,17 @@ def test_a_datetime_arrives_as_its_base_class_with_its_offset():
     assert repr(received(sent)) == repr(datetime(2026, 10, 25, 2, 30, tzinfo=timezone(timedelta(hours=1))))
 
 
-UNFIT = [Decimal("NaN"), Decimal("sNaN"), float("inf"), {1: ID}, {ID: 1}, {ID}, Box(ID), Colour.RED, bytearray(b"a")]
+UNFIT = [
+    Decimal("NaN"),
+    Decimal("sNaN"),
+    float("inf"),
+    {1.5: ID},
+    {b"a": 1},
+    {ID},
+    Box(ID),
+    Colour.RED,
+    bytearray(b"a"),
+]
 WITH_SECONDS_IN_ITS_OFFSET = datetime(1890, 1, 1, tzinfo=ZoneInfo("Europe/Berlin"))
 
 

@@ -191,14 +191,14 @@ def _with_trace[M: NewMessage](message: M, trace: Mapping[str, str]) -> M:
     if "traceparent" in message.attributes:
         return message
     attributes = addressed({**trace, **message.attributes}, recipient_of(message.attributes))
-    if not _within_attribute_limits(attributes) and "baggage" not in message.attributes:
+    if not within_attribute_limits(attributes) and "baggage" not in message.attributes:
         attributes.pop("baggage", None)
-    if not _within_attribute_limits(attributes):
+    if not within_attribute_limits(attributes):
         return message
     return with_fields(message, attributes=attributes)
 
 
-def _within_attribute_limits(attributes: Mapping[str, Any]) -> bool:
+def within_attribute_limits(attributes: Mapping[str, Any]) -> bool:
     return (
         len(attributes) <= ATTRIBUTES_MAX
         and len(msgspec.json.encode(attributes, enc_hook=encode_hook)) <= ATTRIBUTES_BYTES_MAX

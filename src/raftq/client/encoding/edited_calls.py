@@ -27,7 +27,7 @@ def with_notes_of(old_body: Any, body: Any) -> Any:
 
     notes = old_body[TYPE_NOTES]
     try:
-        type_notes.restore(to_plain(members), notes)
+        type_notes.restore_arguments(to_plain(members), notes)
     except ValueError as error:
         raise ValueError(
             f'the new body does not match the "{TYPE_NOTES}" of the old one ({error}): correct its values, or give it '

@@ -117,7 +117,7 @@ def needs_codec(attributes: object, then: Any) -> bool:
     """Return whether the step with these attributes and follow-up messages must get the attribute `NEEDS_CODEC`."""
     if not then or recipient_of(attributes) is not None:
         return False
-    readers = [recipient_of(follow_up.attributes) for follow_up in following(then) if _gets_result(follow_up)]
+    readers = [recipient_of(follow_up.attributes) for follow_up in following(then) if gets_result(follow_up)]
     return any(reader is not None and reader.codec is not None for reader in readers)
 
 
@@ -130,13 +130,13 @@ def with_codec_marks[M: NewMessage](message: M) -> M:
     return with_fields(message, then=[with_codec_marks(step) for step in following(message.then)])
 
 
-def _gets_result(follow_up: Any) -> bool:
+def gets_result(follow_up: Any) -> bool:
     return getattr(follow_up, "takes_result", False) and follow_up.when != "failed"
 
 
 def _check_result_is_readable(follow_up: Any, recipient: Recipient, *, is_encoded: bool) -> None:
     """The cluster passes a result on as the preceding worker has encoded it, so no sender can change its codec."""
-    if _gets_result(follow_up) and (recipient.codec is not None) != is_encoded:
+    if gets_result(follow_up) and (recipient.codec is not None) != is_encoded:
         raise ValueError(
             f"with_result() cannot pass a result to the queue {follow_up.queue}, since only one of the two workers has "
             "a codec: give both the same codec, or let the first handler call "

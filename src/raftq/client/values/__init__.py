@@ -12,5 +12,6 @@ results of a bulk call. A value takes these steps:
 4. Three comparisons ask whether anything differs (`changes.py`), whether a part differs where it has its declared type
    (`losses.py`), and whether a key of the JSON was left unread (`dropped_fields.py`).
 5. A difference makes an enqueue raise, or a job wait. For a result, whose work is done, only `check.py` may refuse.
+   With `next_steps.py`, it also reads a result as the tasks after it will. `refusals.py` words the error of an enqueue.
 6. `advice.py` warns of the rest. `guards.py` keeps a warning, and a check that fails, from changing an outcome.
 """

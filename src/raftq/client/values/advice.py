@@ -71,7 +71,7 @@ def warn_of_loss(name: str, result: Any) -> str | None:
 
 @advice(_log)
 def warn_of_unset_fields(name: str, result: Any) -> str | None:
-    """A result has all fields of a model, for readers without its class. So in the next step they all count as set."""
+    """This result has all fields of a model, for readers without its class. So in the next step they count as set."""
     record = next(filter(_has_unset_fields, records_in(result)), None)
     if record is None:
         return None

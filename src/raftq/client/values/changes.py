@@ -55,6 +55,10 @@ class Change(NamedTuple):
         return field_names(type(self.sent)) is not None and field_names(type(self.received)) is not None
 
     @property
+    def is_of_key(self) -> bool:
+        return self.path.endswith(".keys()")
+
+    @property
     def is_private(self) -> bool:
         return self.path.rpartition(".")[2].startswith("_")
 

@@ -22,9 +22,10 @@ from raftq.client.values.losses import (
     holds_bytes,
     reset_attrs_field,
 )
+from raftq.client.values.next_steps import refuse_changes, without_unset_fields
 from raftq.client.values.reading import reader
 from raftq.client.values.records import DICTS, objects_in, records_in
-from raftq.client.values.value_type import ValueType, own_type
+from raftq.client.values.value_type import NextSteps, ValueType, own_type
 from raftq.client.values.writing import to_json, to_plain
 
 #: Who reads a result. A batch reads plain JSON, which is right even if the annotation would read it as another class.
@@ -56,14 +57,30 @@ def check_result(name: str, result: HandedOver, declared: ValueType | None, rece
     elif declared is not None and receiver != "caller":
         _check_as_own_classes(name, result.value, receiver, bytes_max)
 
-    if result.may_have_models and receiver != "caller":
+    if result.may_have_models and receiver == "batch":
         advice.warn_of_unloaded_columns(name, result.value)
     if receiver == "next step":
         if not is_intact:
             _refuse_losses(result.value)
         if declared is None:
             advice.warn_of_loss(name, result.value)
-        advice.warn_of_unset_fields(name, result.value)
+
+
+def for_next_steps(name: str, result: HandedOver, steps: NextSteps | None, bytes_max: int) -> HandedOver:
+    """Return a checked result as its next steps get it. Raises ValueWouldChange, and nothing else.
+
+    steps: None unless the worker declares them all.
+    """
+    if result.may_have_models and (steps is None or steps.is_kept):
+        advice.warn_of_unloaded_columns(name, result.value)
+
+    if steps is not None and len(result.text) <= bytes_max:
+        refuse_changes(result, steps)
+        if (sparse := without_unset_fields(result, steps)) is not None:
+            return sparse
+
+    advice.warn_of_unset_fields(name, result.value)
+    return result
 
 
 def _check_as_own_classes(name: str, result: Any, receiver: Receiver, bytes_max: int) -> None:

@@ -23,7 +23,7 @@ from raftq.client.values.changes import paired_parts
 from raftq.client.values.records import DICTS, objects_in
 from raftq.client.values.rows import unloaded_attributes
 from raftq.client.values.type_facts import JSON_TYPES, has_part, union_members
-from raftq.client.values.writing import to_json_value
+from raftq.client.values.writing import MASK, to_json_value
 
 _SEQUENCES = (list, tuple, deque)
 #: In msgpack, binary data begins with one of these. They also occur in numbers and in UTF-8.
@@ -140,7 +140,10 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
             after = getattr(received, name, msgspec.UNSET)
             if uses_values and isinstance(before, Enum):
                 before = before.value
-            yield from _differences(kind, before, after, f"{path}.{name}", in_record=True)
+            if not _is_plain_and_equal(before, after):
+                yield from _differences(kind, before, after, f"{path}.{name}", in_record=True)
+                if _masks_secret(before, after):
+                    yield f"{path}.{name}"
     elif isinstance(sent, Mapping) and isinstance(received, Mapping):
         yield from _in_mapping(options, sent, received, path, in_record=in_record)
     elif isinstance(sent, _SEQUENCES) and isinstance(received, _SEQUENCES):
@@ -157,6 +160,18 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
             yield path
     elif (in_record or not _is_instance(received, option)) and not _is_equal(sent, received):
         yield path
+
+
+def is_secret(value: Any) -> bool:
+    return hasattr(type(value), "get_secret_value")
+
+
+def _masks_secret(sent: Any, received: Any) -> bool:
+    """In an untyped field, text is the usual form of a UUID. Asterisks are no form of a secret."""
+    with suppress(OverflowError, TypeError, ValueError, RecursionError):
+        if MASK.encode() not in _encode_known_types(received):  # much faster than the traversal
+            return False
+    return sum(map(is_secret, objects_in(sent))) > sum(map(is_secret, objects_in(received)))
 
 
 def _is_base64_of(declared: Any, sent: Any, received: Any) -> bool:

@@ -3,6 +3,7 @@
 freezegun replaces these classes in every module, so this module finds them among the bases of a value.
 """
 
+from datetime import time
 from typing import Any
 
 _DATE = ("year", "month", "day")
@@ -14,6 +15,11 @@ _FIELDS = {"datetime": (*_DATE, *_TIME), "date": _DATE, "time": _TIME, "timedelt
 def base_class(kind: type) -> Any:
     """Return the nearest of the four classes among `kind` and its bases, or None."""
     return next((base for base in kind.__mro__ if base.__module__ == "datetime" and base.__name__ in _FIELDS), None)
+
+
+def has_named_zone(value: Any) -> bool:
+    """Return whether the value is a `time` whose zone needs a date for its offset. Its text looks naive."""
+    return isinstance(value, time) and value.tzinfo is not None and value.utcoffset() is None
 
 
 def as_base(value: Any, base: Any) -> Any:

@@ -10,6 +10,7 @@ import typing
 from base64 import b64decode
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from datetime import time
 from decimal import Decimal
 from types import NoneType, UnionType, get_original_bases
 from typing import Any
@@ -65,6 +66,10 @@ def has_part(kind: Any, is_wanted: Callable[[Any], bool]) -> bool:
     with suppress(Exception):
         return any(map(is_wanted, parts(kind, in_models=True)))
     return False
+
+
+def declares_time(kind: Any) -> bool:
+    return has_part(kind, lambda part: isinstance(part, type) and issubclass(part, time))
 
 
 def is_open(part: Any) -> bool:

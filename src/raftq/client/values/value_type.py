@@ -1,9 +1,10 @@
 """`ValueType`: converts one argument or result of a task to JSON and back, and finds what that would change."""
 
+from collections.abc import Sequence
 from contextlib import suppress
 from enum import Enum
 from functools import cached_property, lru_cache
-from typing import Any, get_args, get_origin
+from typing import Any, NamedTuple, get_args, get_origin
 
 import msgspec
 
@@ -37,7 +38,7 @@ class ValueType:
         return any(map(is_path_type, type_facts.parts(self.kind)))
 
     @cached_property
-    def _has_models(self) -> bool:
+    def has_models(self) -> bool:
         return type_facts.has_rules(self.kind)
 
     @cached_property
@@ -49,13 +50,17 @@ class ValueType:
         return declares_attrs(self.kind)
 
     @cached_property
+    def has_times(self) -> bool:
+        return type_facts.declares_time(self.kind)
+
+    @cached_property
     def similar_classes(self) -> SimilarClasses:
         return SimilarClasses(self.kind)
 
     @cached_property
     def has_classes_of_program(self) -> bool:
         classes = (part for part in type_facts.parts(self.kind) if isinstance(part, type))
-        return self._has_models or any(field_names(each) is not None or issubclass(each, Enum) for each in classes)
+        return self.has_models or any(field_names(each) is not None or issubclass(each, Enum) for each in classes)
 
     @cached_property
     def _has_complete_eq(self) -> bool:
@@ -93,7 +98,7 @@ class ValueType:
     def write(self, value: Any) -> Any:
         """Return the JSON form of an argument. Raises like `to_plain`."""
         plain = to_plain(value)
-        if self._has_models:
+        if self.has_models:
             with suppress(Exception):  # a union or a validator may need the unset fields
                 sparse = without_unset(value, plain)
                 if sparse != plain and first_change(value, self.read(sparse), "") is None:
@@ -115,6 +120,15 @@ class ValueType:
     def convert(self, copy: Any) -> Any:
         """Like `read`, for a value that may be changed, and whose UUIDs, decimals, dates and bytes may be no text."""
         return copy if self.kind is Any else self._read(copy)
+
+
+class NextSteps(NamedTuple):
+    """The tasks that get a job's result."""
+
+    #: The type with which each step reads the result.
+    parameters: Sequence[ValueType]
+    #: The task or its batch keeps the result, so that readers without its class need all its fields.
+    is_kept: bool
 
 
 def own_type(kind: type) -> ValueType | None:

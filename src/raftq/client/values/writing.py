@@ -21,7 +21,7 @@ from raftq.client.values.guards import advice
 from raftq.requests import CODEC_MARK
 
 #: The placeholder that pydantic writes for the value of a `SecretStr`.
-_MASK = "**********"
+MASK = "**********"
 
 _log = Log("raftq.client")
 
@@ -170,10 +170,10 @@ def encode_for_any_reader(value: Any) -> Any:
 
 @advice(_log)
 def _warn_of_mask(name: str, text: bytes) -> str | None:
-    if f'"{_MASK}"'.encode() not in text:
+    if f'"{MASK}"'.encode() not in text:
         return None
     return (
-        f"a value of {name} is serialized as {_MASK!r}. If it is a SecretStr, its receiver cannot get the secret: "
+        f"a value of {name} is serialized as {MASK!r}. If it is a SecretStr, its receiver cannot get the secret: "
         "declare it as `str`, and protect it with a codec"
     )
 

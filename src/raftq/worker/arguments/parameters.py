@@ -268,6 +268,8 @@ class BodyConverter:
             )
             value, errors = self._convert(received)
             if not errors:
+                if self._declares_time and (why := _lost_zone(body, value)):
+                    return why
                 # Fast path: most bodies are equal after the round trip, and `==` is much cheaper than the full
                 # comparison.
                 return None if value == body else self._loss(body, value)
@@ -290,7 +292,7 @@ class BodyConverter:
 
             restored = self.read(to_plain(sparse))
             if type(restored) is type(body) is self.kind and restored == body:
-                return sparse, True
+                return sparse, not self._declares_time
 
             complete = self.read(to_plain(plain))
             # No two iterators are equal, but their items have kept all fields.
@@ -298,6 +300,12 @@ class BodyConverter:
             if complete == restored or all(change.is_private for change in compared):
                 return sparse, False
         return plain, False
+
+    @cached_property
+    def _declares_time(self) -> bool:
+        from raftq.client.values.type_facts import declares_time
+
+        return declares_time(self.kind)
 
     @cached_property
     def _declares_attrs(self) -> bool:
@@ -328,6 +336,12 @@ class BodyConverter:
             except (ValueError, msgspec.ValidationError) as mismatch:
                 errors.append(mismatch)
         return None, errors
+
+
+def _lost_zone(sent: Any, received: Any) -> str | None:
+    from raftq.client.values.refusals import LOST_ZONE, loses_zone  # few programs need it
+
+    return LOST_ZONE if loses_zone(sent, received) else None
 
 
 def may_pass_elsewhere(error: Exception) -> bool:

@@ -12,7 +12,7 @@ from msgspec import UNSET, structs
 from raftq.client.encoding.body_encoding import encode
 from raftq.client.encoding.codec import LOOKS_ENCODED, is_encoded
 from raftq.client.encoding.recipients import Recipient, addressed, recipient_of
-from raftq.client.models import Attribute, NewMessage, NextMessage, as_copied, with_fields
+from raftq.client.models import MESSAGE_AS_BODY, Attribute, NewMessage, NextMessage, as_copied, with_fields
 from raftq.client.values.hand_over import IMMUTABLE, copy_of_body
 from raftq.client.values.writing import DumpingOnce, encode_for_any_reader, encode_hook
 from raftq.worker.arguments import wait_for_warnings
@@ -25,6 +25,7 @@ from raftq.worker.options import HandlerOptions
 _ONE_BODY = "put all values into one body, such as a dataclass"
 #: A copy would hide a message that is passed as a body from the check of `NewMessage`.
 _NOT_COPIED = (*IMMUTABLE, NextMessage)
+_MAY_BE_MESSAGES = frozenset({NewMessage, list, tuple})
 #: Argument names from other task queue libraries -> the hint to show in the error.
 _OPTION_HINTS = {
     "args": _ONE_BODY,
@@ -183,6 +184,8 @@ class EnqueueTarget:
         if isinstance(body, _NOT_COPIED):
             self._check_fit(body)
             return body
+        if type(body) in _MAY_BE_MESSAGES:
+            self._refuse_messages(body)
         if self.recipient is None:
             return _copy_or_refuse(body, encode_for_any_reader)
 
@@ -199,6 +202,17 @@ class EnqueueTarget:
 
             columns.refuse_expired(columns.rows_in(body))
         return copied
+
+    def _refuse_messages(self, body: Any) -> None:
+        """A handler that declares a `NewMessage`, for example to forward it, may get one."""
+        first = body[0] if body and type(body) is not NewMessage else body
+        if not isinstance(first, NewMessage):
+            return
+
+        from raftq.client.values.type_facts import has_part  # few programs need it
+
+        if self.body is None or not has_part(self.body.kind, lambda part: part in (NewMessage, NextMessage)):
+            raise TypeError(MESSAGE_AS_BODY)
 
     def _check_fit(self, body: Any) -> None:
         if self.body is not None and (reason := self.body.mismatch(body, may_be_rewritten=bool(self.middlewares))):

@@ -84,6 +84,8 @@ class WorkerClient:
         self._ca_files: dict[str, str | None] = {}
         #: Of the worker's tasks and handlers. Any of them can be the last step of a chain.
         self.result_readers: list[ResultReader] = []
+        #: The `TaskSignature` of each of the worker's tasks, by `step_name`. Any of them can get another's result.
+        self.task_signatures: dict[str, Any] = {}
 
     @cached_property
     def _shared_reads(self) -> SharedReads:

@@ -36,7 +36,7 @@ from raftq.worker.threads.thread_pool import (
 )
 
 if TYPE_CHECKING:
-    from raftq.client.values.value_type import ValueType
+    from raftq.client.values.value_type import NextSteps, ValueType
     from raftq.client.values.writing import Dumps
     from raftq.worker.calls.hanging_jobs import RunTimes
     from raftq.worker.failures.settings_cache import SettingsCache
@@ -139,7 +139,7 @@ class Handler:
     def results(self) -> ResultWriter:
         from raftq.worker.jobs.result_writer import ResultWriter
 
-        return ResultWriter(self.name, self.declared_function, self._result_type)
+        return ResultWriter(self.name, self.declared_function, self._result_type, self._next_steps)
 
     @cached_property
     def settler(self) -> Settler:
@@ -206,6 +206,10 @@ class Handler:
 
     def _result_type(self) -> ValueType | None:
         """Return the type with which a subclass's results are read back."""
+        return None
+
+    def _next_steps(self, _delivery: Delivery, /) -> NextSteps | None:
+        """Return the steps that get the job's result, if a subclass knows them all."""
         return None
 
     @cached_property

@@ -11,10 +11,10 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from raftq.client.consuming.delivery import Delivery, lease_of, passes_result
-from raftq.client.values.check import Receiver, check_result, refuse_base64, refuse_defaults
+from raftq.client.values.check import Receiver, check_result, for_next_steps, refuse_base64, refuse_defaults
 from raftq.client.values.columns import has_pending_row
 from raftq.client.values.hand_over import IMMUTABLE, hand_over
-from raftq.client.values.value_type import ValueType
+from raftq.client.values.value_type import NextSteps, ValueType
 from raftq.client.values.writing import DumpingOnce, Dumps
 from raftq.worker.arguments.annotations import return_type
 from raftq.worker.threads.thread_pool import LAZY
@@ -29,12 +29,21 @@ class WrittenResult(NamedTuple):
 
 
 class ResultWriter:
-    """declared: returns the type with which the results are read back, or None."""
+    """declared: returns the type with which the results are read back, or None.
+    next_steps: returns the steps that get a job's result, or None unless all are known.
+    """
 
-    def __init__(self, name: str, function: Callable[..., Any], declared: Callable[[], ValueType | None]) -> None:
+    def __init__(
+        self,
+        name: str,
+        function: Callable[..., Any],
+        declared: Callable[[], ValueType | None],
+        next_steps: Callable[[Delivery], NextSteps | None],
+    ) -> None:
         self._name = name
         self._function = function
         self._declared = declared
+        self._next_steps = next_steps
 
     @functools.cached_property
     def _annotated(self) -> ValueType:
@@ -79,6 +88,8 @@ class ResultWriter:
             if declared is None:
                 refuse_base64(result, handed.text, self._annotated, receiver)
                 refuse_defaults(handed, self._annotated, receiver)
+            if receiver == "next step":
+                handed = for_next_steps(self._name, handed, self._next_steps(delivery), bytes_max)
         return result if issubclass(type(result), str) else handed  # the codec looks for its prefix in a text
 
 

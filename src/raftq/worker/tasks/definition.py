@@ -3,10 +3,10 @@
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from raftq.client.encoding.body_encoding import check_sendable
-from raftq.client.encoding.kinds import MARK
-from raftq.client.encoding.recipients import addressed
-from raftq.client.models import NextMessage, as_copied
+from raftq.client.encoding.body_encoding import check_sendable, within_attribute_limits
+from raftq.client.encoding.kinds import KIND, MARK
+from raftq.client.encoding.recipients import addressed, gets_result
+from raftq.client.models import Attribute, NextMessage, as_copied, following
 from raftq.requests import EXTERNAL_ID
 from raftq.worker.arguments.kind_routing import with_kind
 from raftq.worker.enqueuing.grouped_calls import refuse_disorder
@@ -14,7 +14,15 @@ from raftq.worker.enqueuing.submission import Submission
 from raftq.worker.enqueuing.worker_client import ResultReader, WorkerClient
 from raftq.worker.tasks.call_options import group_of, merged_options, refuse_early_expiry
 from raftq.worker.tasks.declaration import refuse_revealed_group
-from raftq.worker.tasks.handler import CALL_MARKS, CONVERTED, KEEPS_RESULT, RESULT_PARAMETER, TaskHandler
+from raftq.worker.tasks.handler import (
+    CALL_MARKS,
+    CONVERTED,
+    KEEPS_RESULT,
+    RESULT_PARAMETER,
+    RESULT_READERS,
+    TaskHandler,
+    step_name,
+)
 from raftq.worker.tasks.signature import Misfit, TaskSignature
 
 _GROUP_ADVICE = 'write @worker.task(group_by="PARAMETER"), or pass group= to using() or to @worker.schedule'
@@ -34,8 +42,11 @@ class TaskDefinition(NamedTuple):
     has_queue_settings: bool
 
     def add_result_readers(self) -> None:
-        """Let the worker convert the result of a chain that ends with this task."""
+        """Let the worker convert the result of a chain that ends with this task, and check those that it gets."""
         for queue, handler in self.handlers.items():
+            self.client.task_signatures[step_name(queue, self.name)] = self.signature
+            handler.known_tasks = self.client.task_signatures
+
             keeps_results = handler.result_seconds is not None
             reader = ResultReader(queue, lambda: self.name, self.signature.read_result, keeps_results)
             self.client.result_readers.append(reader)
@@ -116,8 +127,9 @@ class TaskDefinition(NamedTuple):
 
         queue = self.queue_of(options)
         own = dict(options.get("attributes", {}))
-        for mark in CALL_MARKS:  # a job may pass its attributes on
-            own.pop(mark, None)
+        if own:  # a job may pass its attributes on
+            for mark in CALL_MARKS:
+                own.pop(mark, None)
         if self.handlers[queue].result_seconds is not None:
             own[KEEPS_RESULT] = True
         if "external_id" in options:
@@ -126,6 +138,8 @@ class TaskDefinition(NamedTuple):
         attributes = with_kind({**own, **marks}, self.name, queue)
         if attributes.get(MARK) != queue:
             raise ValueError(f"the attributes leave no room for the name of {self.name}: pass fewer or shorter ones")
+        if "then" in options:
+            attributes = _with_readers(attributes, options["then"])
 
         fields = {**options, **fields, "queue": queue, "attributes": addressed(attributes, self.client)}
         fields.pop("outbox", None)
@@ -145,3 +159,14 @@ class TaskDefinition(NamedTuple):
             )
         if options.needs_groups:
             refuse_disorder(self.name, message, options, _GROUP_ADVICE)
+
+
+def _with_readers(attributes: dict[str, Attribute], then: Any) -> dict[str, Attribute]:
+    """Add the names of the steps that get the result, if all are tasks, and if there is room."""
+    readers = list(filter(gets_result, following(then or ())))
+    if not readers or not all(RESULT_PARAMETER in reader.attributes for reader in readers):
+        return attributes
+
+    names = {step_name(reader.queue, reader.attributes.get(KIND)) for reader in readers}
+    with_names = attributes | {RESULT_READERS: " ".join(sorted(names))}
+    return with_names if within_attribute_limits(with_names) else attributes

@@ -9,7 +9,7 @@ from typing import Any
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.lease import WorkSpec
 from raftq.client.encoding.kinds import MARK
-from raftq.client.values.value_type import ValueType
+from raftq.client.values.value_type import NextSteps, ValueType
 from raftq.requests import EXTERNAL_ID
 from raftq.worker.arguments import wait_for_warnings
 from raftq.worker.arguments.kind_routing import UnknownKind
@@ -29,8 +29,15 @@ RESULT_PARAMETER = "raftq_result_as"
 CONVERTED = "raftq_converted"
 #: The attribute of a call whose task has `result_seconds`. A release without that option then sends the result too.
 KEEPS_RESULT = "raftq_keeps_result"
+#: The attribute that lists the tasks which get the job's result, each as `step_name` writes it, separated by spaces.
+RESULT_READERS = "raftq_result_for"
 #: The attributes that describe one call, as opposed to those that the program has chosen.
-CALL_MARKS = (RESULT_PARAMETER, CONVERTED, KEEPS_RESULT, EXTERNAL_ID)
+CALL_MARKS = (RESULT_PARAMETER, CONVERTED, KEEPS_RESULT, RESULT_READERS, EXTERNAL_ID)
+
+
+def step_name(queue: str, task: object) -> str:
+    """The tasks of two queues may have the same name."""
+    return f"{queue}/{task}"
 
 
 class _CallParameters(Parameters):
@@ -56,6 +63,8 @@ class TaskHandler(Handler):
         # The lease was taken with the names and the longest timeout of all tasks. `JobAttempt` applies only a copy.
         self._own_work = WorkSpec(*self.work)
         self._has_checked_groups = False
+        #: The tasks of the same worker, by `step_name`.
+        self.known_tasks: Mapping[str, TaskSignature] = {}
 
     def resolve(self) -> None:
         self._signature.run_lazy_imports()
@@ -97,6 +106,17 @@ class TaskHandler(Handler):
 
     def _result_type(self) -> ValueType:
         return self._signature.result_type
+
+    def _next_steps(self, delivery: Delivery, /) -> NextSteps | None:
+        parameters = []
+        for name in str(delivery.attributes.get(RESULT_READERS, "")).split():
+            signature = self.known_tasks.get(name)
+            if signature is None or (parameter := signature.type_for_result()) is None:
+                return None
+            parameters.append(parameter)
+
+        is_kept = self.result_seconds is not None or KEEPS_RESULT in delivery.attributes or delivery.batch is not None
+        return NextSteps(parameters, is_kept) if parameters else None
 
     def _arguments(self, delivery: HandlerDelivery) -> list[Any]:
         job = job_of(delivery)

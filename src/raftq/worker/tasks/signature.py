@@ -16,7 +16,7 @@ from raftq.client.sync import SyncDelivery
 from raftq.client.values import columns
 from raftq.client.values.advice import warn_of_doubts, warn_of_dropped_field
 from raftq.client.values.aliases import is_sentinel
-from raftq.client.values.changes import are_identical, first_change, is_json_scalar
+from raftq.client.values.changes import Change, are_identical, first_change, is_json_scalar
 from raftq.client.values.dropped_fields import declared_names
 from raftq.client.values.error_texts import describe, unknown_name
 from raftq.client.values.type_facts import union_members
@@ -209,7 +209,7 @@ class TaskSignature:
                 if is_sentinel(value) and key in self._named and value is self._named[key].default:
                     continue  # the worker passes the default for an argument that the body lacks
                 self._types = {}  # a test may have replaced a class for a while, as freezegun does
-                why = validation_text(error) if isinstance(error, TypeError | ValueError) else one_line(error)
+                why = _describe_refusal(key, value, error)
                 raise TypeError(f"{self.name}(): the argument {key!r} cannot be sent: {why}") from None
 
         if TYPE_NOTES in call.body:
@@ -234,22 +234,10 @@ class TaskSignature:
         note = None
         restored = plain
         change = first_change(value, received, key)
-        if change is not None and change.lacks_annotation:
-            from raftq.client.values import type_notes  # few programs need it
-
-            with suppress(Exception):  # if the annotation refuses the restored value, the first change is the reason
-                if (note := type_notes.note_for(value, plain)) is not None:
-                    restored = type_notes.restore(plain, note)
-                    received = type_notes.read_restored(value_type, restored)
-                    change = first_change(value, received, key)
-
         if change is not None:
-            advice = ""
-            if change.lacks_annotation:
-                advice = ". Annotate it with its type, or pass plain JSON values"
-            if value_type.why_untyped:
-                advice = f". Pass plain JSON values, since its annotation cannot be used: {value_type.why_untyped}"
-            raise ValueError(f"{change}{advice}")
+            note, restored, received = _with_note(value_type, key, value, plain, received, change)
+        if value_type.has_times:
+            _refuse_lost_zone(value, received)
 
         if (path := value_type.first_dropped_field(restored, received, key)) is not None:
             raise ValueError(f"its type writes the field `{path}`, but does not read it")
@@ -286,7 +274,7 @@ class TaskSignature:
         texts = dict(body)
         notes = texts.pop(TYPE_NOTES, None)
         try:
-            restored = type_notes.restore(texts, notes)
+            restored = type_notes.restore_arguments(texts, notes)
         except (ValueError, RecursionError) as error:
             raise Misfit(f"`{TYPE_NOTES}` does not match the arguments of {self.name}") from error
 
@@ -339,6 +327,16 @@ class TaskSignature:
             )
         return first
 
+    def type_for_result(self) -> ValueType | None:
+        """Return the type with which this task reads the result of another, or None if that needs a lazy import.
+
+        The worker of that other task may not run this one, and lack its libraries.
+        """
+        with suppress(Exception):  # an error would repeat the other task's finished job
+            if not (self._had_pending_import and has_pending_import(self._function)):
+                return self._type_of(self.result_parameter(), is_plain=True)
+        return None
+
     @property
     def result_type(self) -> ValueType:
         return self._type_of(_RETURN)
@@ -358,3 +356,42 @@ class TaskSignature:
         arguments = self.decode({key: result})
         warn_of_doubts(f"the result that {self.name} gets", arguments[key], value_type, result)
         return columns.unload_missing(arguments) if value_type.has_rows else arguments
+
+
+def _with_note(
+    value_type: ValueType, key: str, value: Any, plain: Any, received: Any, change: Change
+) -> tuple[Any, Any, Any]:
+    """Return the note with which an argument arrives equal, and the argument before and after its conversion.
+
+    Keys are described only if that is needed, since older workers cannot run such a job. Raises ValueError.
+    """
+    from raftq.client.values import type_notes  # few programs need it
+
+    for with_keys in False, True:
+        may_help = change.is_of_key if with_keys else change.lacks_annotation
+        with suppress(Exception):  # if the annotation refuses the restored value, the last change is the reason
+            if may_help and (note := type_notes.note_for(value, plain, with_keys)) is not None:
+                restored = type_notes.restore(plain, note)
+                received = type_notes.read_restored(value_type, restored)
+                if (remaining := first_change(value, received, key)) is None:
+                    return note, restored, received
+                change = remaining
+
+    from raftq.client.values.refusals import describe_change
+
+    raise ValueError(describe_change(change, key, value, received, value_type.why_untyped))
+
+
+def _refuse_lost_zone(value: Any, received: Any) -> None:
+    from raftq.client.values.refusals import LOST_ZONE, loses_zone  # few programs need it
+
+    if loses_zone(value, received):
+        raise ValueError(LOST_ZONE)
+
+
+def _describe_refusal(key: str, value: Any, error: Exception) -> str:
+    from raftq.client.values.refusals import describe_mistake  # few programs need it
+
+    if (mistake := describe_mistake(key, value, error)) is not None:
+        return mistake
+    return validation_text(error) if isinstance(error, TypeError | ValueError) else one_line(error)

@@ -1,0 +1,226 @@
+"""A result is read with the types of the tasks that get it, before it is stored."""
+
+import asyncio
+from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
+from typing import Any
+
+import pydantic
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from raftq import Worker
+from raftq.client.values import guards
+from raftq.testing import Recorder
+from raftq.worker.tasks import signature
+from tests.worker.helpers import at_work
+from tests.worker.memory_worker import drain, with_memory_node
+
+READERS = "raftq_result_for"
+FULL = {"name": "Ada", "email": None, "plan": "free"}
+
+
+class Patch(pydantic.BaseModel):
+    name: str | None = None
+    email: str | None = None
+    plan: str = "free"
+
+
+class Approved(pydantic.BaseModel):
+    order: int
+
+
+class Declined(pydantic.BaseModel):
+    order: int
+
+
+class Refunded(Approved):
+    pass
+
+
+class Scraped(pydantic.BaseModel):
+    email: str
+    price: str
+    day: str
+
+
+class Clean(pydantic.BaseModel, str_to_lower=True, str_strip_whitespace=True):
+    email: str
+    price: Decimal
+    day: date
+
+
+@dataclass
+class Order:
+    order: int
+    language: str = "en"
+
+
+class Chain:
+    """A task that returns `value`, and a next step for each of the types."""
+
+    def __init__(self, value, *types, worker=None, **options):
+        self.worker = worker or Worker()
+        self.got = []
+
+        async def give():
+            return value
+
+        self.give = self.worker.task(name="give", **options)(give)
+        self.steps = [self.step(kind, f"take{number}").with_result() for number, kind in enumerate(types)]
+
+    def step(self, kind, name, worker=None, **options):
+        async def take(value):
+            self.got.append(value)
+
+        take.__annotations__["value"] = kind
+        return (worker or self.worker).task(name=name, **options)(take)
+
+    def run(self, **options):
+        """Return what the steps have got."""
+        with Recorder() as recorder:
+            self.give.using(then=self.steps, **options).enqueue()
+            recorder.work(self.worker, follow_failures=True)
+        return self.got
+
+
+@pytest.fixture(autouse=True)
+def _fresh_warnings(monkeypatch):
+    monkeypatch.setattr(guards, "_warned", set())
+
+
+@settings(max_examples=20, deadline=None)
+@given(st.fixed_dictionaries({}, optional=dict.fromkeys(FULL, st.sampled_from(["free", "Ada"]))), st.booleans())
+def test_a_partial_update_arrives_with_exactly_the_fields_that_were_set(fields, is_in_list):
+    patch = Patch(**fields)
+    [got] = Chain([patch], list[Patch]).run()[0] if is_in_list else Chain(patch, Patch).run()
+    assert (got, got.model_dump(exclude_unset=True)) == (patch, fields)
+
+
+CLASSES = st.sampled_from([Approved, Declined, Refunded])
+
+
+@settings(max_examples=25, deadline=None)
+@given(returned=CLASSES, other=CLASSES, is_first=st.booleans())
+def test_a_step_that_declares_the_class_of_a_result_never_gets_another(returned, other, is_first):
+    union = returned | other if is_first else other | returned
+    got = Chain(returned(order=7), union).run()
+    assert list(map(type, got)) in ([returned], [])
+    assert got or not is_first
+
+
+@with_memory_node
+async def test_a_result_that_would_change_is_a_dead_letter_and_no_step_runs(client):
+    chain = Chain({"a": [Declined(order=7)]}, dict, dict[str, list[Approved | Declined]], worker=Worker(client))
+    await chain.give.using(then=chain.steps).aenqueue()
+    await drain(chain.worker)
+
+    [letter] = [each async for each in client.find("raftq.tasks.dead")]
+    assert "`$[...][0]` would reach the next step with another value or class" in letter.dead_letter.reason
+    assert (chain.got, letter.attributes["kind"]) == ([], "give")
+
+
+@with_memory_node
+async def test_the_part_of_a_batch_is_checked_and_keeps_all_its_fields(client):
+    patching = Chain(Patch(name="Ada"), Patch, worker=Worker(client))
+    declining = Chain(Declined(order=7), Approved | Declined, worker=Worker(client, task_queue="other"))
+    async with client.batch("orders") as batch:
+        for chain in patching, declining:
+            await chain.give.using(then=chain.steps, batch=batch).aenqueue()
+    await drain(patching.worker)
+    await drain(declining.worker)
+
+    assert [patch.model_fields_set for patch in patching.got] == [set(FULL)]
+    assert declining.got == []
+
+
+def test_a_later_step_of_a_chain_is_checked_too():
+    chain = Chain(Declined(order=7), Approved | Declined)
+    with Recorder() as recorder:
+        chain.step(int, "first").using(then=chain.give.using(then=chain.steps).message()).enqueue(1)
+        recorder.work(chain.worker, follow_failures=True)
+    assert chain.got == [1]
+
+
+def test_a_cured_result_gets_no_warning(caplog):
+    assert Chain(Patch(name="Ada"), Patch, Patch | None).run() == [Patch(name="Ada")] * 2
+    assert not caplog.messages
+
+
+def test_a_step_without_the_class_gets_all_fields_with_a_warning(caplog):
+    assert FULL in Chain(Patch(name="Ada"), Patch, dict).run()
+    assert "model_dump(exclude_unset=True)" in caplog.text
+
+
+def test_a_kept_result_has_all_fields():
+    chain = Chain(Patch(name="Ada"), Patch, result_seconds=60)
+    with Recorder(run=chain.worker):
+        assert chain.give.using(then=chain.steps).enqueue().result() == FULL
+
+
+@pytest.mark.parametrize("reader", ["handler", "task of another worker", "namesake in another queue"])
+@with_memory_node
+async def test_a_reader_that_the_worker_does_not_know_gets_all_fields(client, reader):
+    chain = Chain(Patch(name="Ada"), Patch, worker=Worker(client))
+    other = Worker(client, task_queue="other")
+    if reader == "handler":
+        step = other.handler("other")(lambda delivery: None)
+    else:
+        step = chain.step(dict, "take0" if "namesake" in reader else "foreign", other)
+    await chain.give.using(then=[*chain.steps, step.with_result()]).aenqueue()
+    await drain(chain.worker)
+
+    assert [message.body async for message in client.find("other")] == [FULL]
+
+
+@pytest.mark.parametrize(
+    ("value", "kind", "wanted"),
+    [
+        (
+            Scraped(email=" Ada@a", price="1.10", day="2027-01-04"),
+            Clean,
+            Clean(email="ada@a", price="1.10", day="2027-01-04"),
+        ),
+        (Declined(order=7), Order, Order(7)),
+        (Approved(order=7), Refunded, Refunded(order=7)),
+        (Declined(order=7), Approved, Approved(order=7)),
+        ({"order": 7}, Approved | Declined, Approved(order=7)),
+        (Declined(order=7), Any, {"order": 7}),
+    ],
+)
+def test_a_step_may_convert_a_result_into_another_type(value, kind, wanted):
+    assert Chain(value, kind).run() == [wanted]
+
+
+@with_memory_node
+async def test_a_result_that_does_not_fit_its_step_is_stored_for_another_release(client):
+    chain = Chain(Declined(order=7), Clean, worker=Worker(client))
+    await chain.give.using(
+        then=chain.step(Clean, "later", queue="later").using(delay_seconds=3600).with_result()
+    ).aenqueue()
+    async with at_work(chain.worker):
+        await asyncio.sleep(2)
+    assert [message.body async for message in client.find("later")] == [{"order": 7}]
+
+
+def test_an_error_callback_is_no_reader_of_the_result():
+    chain = Chain(Declined(order=7), Declined)
+    chain.steps.append(chain.step(Approved | Declined | None, "apologize").using(when="failed").with_result())
+    assert chain.run() == [Declined(order=7)]
+
+
+def test_the_check_runs_no_lazy_import_of_a_step(monkeypatch):
+    monkeypatch.setattr(signature, "has_pending_import", lambda _: True)
+    assert signature.TaskSignature("take", lambda value: None, {}).type_for_result() is None
+
+
+def test_the_readers_are_named_only_if_there_are_any_and_there_is_room():
+    chain = Chain(None, Patch)
+    full = {f"a{number}": 1 for number in range(62)}
+    named = chain.give.using(then=chain.steps).message().attributes
+
+    assert named[READERS] == "raftq.tasks/take0"
+    assert READERS not in chain.give.using(then=chain.steps, attributes=full).message().attributes
+    assert READERS not in chain.give.using(then=chain.give.message(), attributes=named).message().attributes
