@@ -133,6 +133,8 @@ class Lease:
     is_job = False
     #: True while the work goes on in any case. An outage or a suspension is then no reason to give up the lease.
     is_unstoppable = False
+    #: Awaited before `Leases` releases the message. The transport for Celery withdraws an unused record with it.
+    before_return: Callable[[], Awaitable[None]] | None = None
     #: The reported progress and the job checkpoints. None while the message has neither.
     record: ProgressRecord | None = None
 
@@ -535,6 +537,9 @@ class Lease:
 
     def mark_unstoppable(self) -> None:
         self.is_unstoppable = True
+
+    def precede_return(self, hook: Callable[[], Awaitable[None]] | None) -> None:
+        self.before_return = hook
 
     def intercept_nack(self, interceptor: NackInterceptor | None) -> None:
         """Pass the next nack to the interceptor first, which may reject a message that has no retries left."""

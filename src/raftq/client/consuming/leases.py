@@ -98,6 +98,7 @@ class Leases:
         #: Queues for which the warning about an unsettled message has been logged.
         self._warned_queues: set[str] = set()
         self._is_closing = False
+        self.is_closed = False
         self._process = os.getpid()
         self._start_guard: Callable[[], LeaseGuard | None] | None = start_guard
         #: Code that may run in another thread reads this only once, since `stop_guard` can reset it at any time.
@@ -113,6 +114,8 @@ class Leases:
         self._reports: dict[Lease, asyncio.Future[str]] = {}
         #: The receipts whose settlement in the background has no response yet.
         self._unanswered: set[str] = set()
+        #: The releases that began with a lease's `before_return`.
+        self._hooked_releases: set[asyncio.Task[str]] = set()
         #: The suspensions that the deadlines take into account, and the event loop time when the last one was noticed.
         self._suspended_seconds = max(suspended_seconds(), suspended_seconds())
         self._resumed_at = -math.inf
@@ -292,8 +295,26 @@ class Leases:
         for lease in leases:
             self.drop(lease)
             action = Action(lease.queue, "release", options, cluster=lease.cluster)
-            futures.append(self._settle_persistently(action, lease.receipt))
+            futures.append(self._release(lease, action))
         return futures
+
+    def _release(self, lease: Lease, action: Action) -> asyncio.Future[str]:
+        if lease.before_return is None:
+            return self._settle_persistently(action, lease.receipt)
+
+        task = asyncio.create_task(self._release_after(lease.before_return, action, lease.receipt))
+        self._hooked_releases.add(task)
+        task.add_done_callback(self._on_hooked_release)
+        return task
+
+    async def _release_after(self, hook: Callable[[], Awaitable[None]], action: Action, receipt: str) -> str:
+        await hook()
+        return await self._settle_persistently(action, receipt)
+
+    def _on_hooked_release(self, task: asyncio.Task[str]) -> None:
+        self._hooked_releases.discard(task)
+        if not task.cancelled():
+            task.exception()  # as with other releases, nobody has to await the error
 
     def is_held(self, lease: Lease) -> bool:
         """Return whether the client still extends the lease."""
@@ -403,11 +424,14 @@ class Leases:
             for lease in [lease for lease in self._held if not lease.is_settling]:
                 self._lose(lease, f"the client was closed{LOST_LEASE_SUFFIX}")
                 self.release([lease])
+            if self._hooked_releases:
+                await asyncio.wait(self._hooked_releases, timeout=CLOSE_SECONDS)
             await self._settlements.close(CLOSE_SECONDS)
         finally:
+            self.is_closed = True
             self.stop_guard()
 
-        for task in (self._renewal_task, self._extending):
+        for task in (self._renewal_task, self._extending, *self._hooked_releases):
             if task is not None:
                 task.cancel()
 
@@ -476,8 +500,11 @@ class Leases:
 
     def _release_at(self, when: float, lease: Lease) -> None:
         self._unanswered.add(lease.receipt)
-        release = Action(lease.queue, "release", cluster=lease.cluster), lease.receipt
-        asyncio.get_running_loop().call_at(when, self.settle_after_outage, *release)
+        asyncio.get_running_loop().call_at(when, self._release_lost, lease)
+
+    def _release_lost(self, lease: Lease) -> None:
+        if not self._is_closing:
+            self._release(lease, Action(lease.queue, "release", cluster=lease.cluster))
 
     def _sync_with_guard(self) -> None:
         """Synchronize with the lease guard.
