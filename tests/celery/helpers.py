@@ -1,3 +1,5 @@
+import json
+
 from billiard.einfo import ExceptionInfo
 from celery.concurrency.base import BasePool
 from kombu import Exchange
@@ -30,8 +32,7 @@ class PausedPool(BasePool):
 def finish_settlements(message):
     """Wait until the cluster has all that the message's channel has to tell."""
     receiver = message.channel.receiver
-    for _ in range(2):  # a start that is not recorded leads to an ack
-        receiver.broker.run(receiver.finish_settlements(120))
+    receiver.broker.run(receiver.finish_settlements(120))
 
 
 def receive(connection, queues, count, **options):
@@ -46,3 +47,8 @@ def packed(body="", exchange="", routing_key="jobs", properties=None, **headers)
     """Return the raftq message for a kombu message with a JSON text."""
     content = {"body": body, "content_type": "application/json", "content_encoding": "utf-8"}
     return envelope.pack(content | {"headers": headers, "properties": properties or {}}, exchange, routing_key)
+
+
+def packed_call(task, number, **arguments):
+    """Return a task whose id and first argument are this number. Many of these fit into one request."""
+    return packed(json.dumps([[number], arguments, {}]), routing_key="celery", task=task, id=str(number))

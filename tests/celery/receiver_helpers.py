@@ -11,6 +11,7 @@ from tests.celery.helpers import packed
 from tests.worker.virtual_time import now
 
 LEASE_SECONDS = 90
+TIMEOUT_SECONDS = 10
 
 
 class FakeCelery:
@@ -26,6 +27,14 @@ class FakeCelery:
     @property
     def names(self):
         return "".join(each["headers"]["task"] for each in self.received)
+
+    async def start(self, index):
+        """Like `Channel.record_start`."""
+        receipt = self.received[index]["delivery_tag"]
+        if self.receiver.claim_start(receipt):
+            return True
+        await self.receiver.record_start(receipt, TIMEOUT_SECONDS)
+        return self.receiver.claim_start(receipt)
 
     async def settle(self, index, verb="ack", reason=None):
         self.receiver.settle(self.received[index]["delivery_tag"], verb, reason)

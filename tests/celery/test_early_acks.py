@@ -1,5 +1,6 @@
 """How a task without `acks_late` is settled, with Celery's own requests. `test_workers.py` has real pools."""
 
+import sys
 from contextlib import contextmanager, suppress
 from unittest.mock import Mock
 
@@ -9,11 +10,12 @@ from billiard.pool import CLOSE, ApplyResult
 from celery.concurrency import solo, thread
 from celery.concurrency.asynpool import AsynPool
 from celery.exceptions import Ignore, Reject, Retry, Terminated, WorkerLostError
-from celery.worker import state
+from celery.worker import WorkController, state
 from celery.worker.request import Request
+from kombu.asynchronous.semaphore import LaxBoundedSemaphore
 
 from raftq.queues.features.single_starts import REASON
-from tests.celery.helpers import PausedPool, finish_settlements, receive
+from tests.celery.helpers import PausedPool, finish_settlements, packed_call, receive
 
 
 @pytest.fixture
@@ -152,7 +154,8 @@ def test_a_shutdown_of_prefork_releases_only_a_task_that_no_process_has_got(site
         if jobs:  # the pool reads the reports of only these jobs
             pool.start_task(request.message)
             pool.succeed()
-    assert site.tasks(state="ready") == ["charge"] * (stage != "written")
+    assert site.tasks() == site.tasks(state="ready") == ["charge"] * (stage == "waiting")
+    assert site.tasks("celery.dead") == ["charge"] * (stage == "half written")
 
 
 def test_a_task_that_ends_after_its_channel_is_acked_before_the_worker_can_exit(site, task):
@@ -183,3 +186,57 @@ def test_a_task_that_its_pool_drops_is_settled(site, task, monkeypatch, kind, er
         request.execute_using_pool(pool).wait()
     pool.stop()
     assert ["SystemExit" in reason for reason in reasons(site)] == kept
+
+
+@pytest.mark.parametrize("kind", [solo.TaskPool, thread.TaskPool])
+def test_a_task_starts_only_after_its_record(site, task, monkeypatch, kind):
+    def trace(*_):
+        end_lease(site)
+        return False, None, 0
+
+    monkeypatch.setattr("celery.worker.request.trace_task_ret", trace)
+    pool = kind(1, app=task.app)
+    with next_request(task) as request:
+        if result := request.execute_using_pool(pool):
+            result.get()
+    pool.stop()
+    assert len(reasons(site)) == 1
+
+
+@pytest.mark.parametrize("kind", [solo.TaskPool, thread.TaskPool])
+def test_a_task_that_has_lost_its_lease_is_skipped_without_a_trace(site, task, monkeypatch, kind):
+    monkeypatch.setattr("celery.worker.request.trace_task_ret", trace := Mock())
+    pool = kind(1, app=task.app)
+    with next_request(task) as request:
+        state.task_reserved(request)
+        end_lease(site)
+        if result := request.execute_using_pool(pool):
+            result.get()
+    pool.stop()
+
+    assert (trace.called, request.acknowledged, state.requests) == (False, False, {})
+    assert (site.tasks(), task.AsyncResult(request.id).state) == (["charge"], "PENDING")
+
+
+def test_hundreds_of_tasks_without_a_record_free_their_slots_without_recursion(site, task, monkeypatch):
+    """Celery's own methods hold the semaphore, and the end of each job releases it, as in prefork."""
+    count = sys.getrecursionlimit() // 2
+    site.client.enqueue("celery", [packed_call("charge", number) for number in range(count - 1)])
+    monkeypatch.setattr("raftq.celery.channel.Channel.record_start", lambda *_: False)
+
+    semaphore, pool, jobs = LaxBoundedSemaphore(1), PausedPool(), []
+    pool.on_apply = lambda target, args, kwargs, **_: jobs.append(target(*args, **kwargs))
+    worker = WorkController.__new__(WorkController)
+    worker.pool, worker._quick_acquire, worker._quick_release = pool, semaphore.acquire, semaphore.release
+
+    semaphore.acquire(jobs.append, None)
+    with task.app.connection() as connection:
+        for message in receive(connection, [task.app.amqp.default_queue], count):
+            worker._process_task_sem(Request(message, app=task.app, task=task))
+        while jobs:
+            jobs.pop()
+            semaphore.release()
+
+        assert semaphore.value == 1
+        finish_settlements(message)
+        assert site.client.stats("celery")["ready"] == count

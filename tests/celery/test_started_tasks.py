@@ -17,7 +17,10 @@ from tests.worker.virtual_time import until
 
 
 async def report(celery, index, verb):
-    celery.receiver.report(celery.received[index]["delivery_tag"], verb)
+    if verb == "start":
+        assert await celery.start(index)
+    else:
+        celery.receiver.report(celery.received[index]["delivery_tag"], verb)
     await asyncio.sleep(1)
 
 
@@ -55,27 +58,12 @@ async def test_a_started_task_makes_room_only_with_the_ack_of_celery_and_keeps_i
     assert (list(await tasks(client, "any")), await tasks(client, "any", "dead")) == (["b", "c"], {})
 
 
-@with_memory_node
-async def test_a_short_task_costs_no_extension(client, monkeypatch):
-    verbs = []
-    settle = client.leases.settle
-    monkeypatch.setattr(
-        client.leases, "settle", lambda each, verb, *rest: verbs.append(verb) or settle(each, verb, *rest)
-    )
-    await send(client, "a")
-    async with consuming(client) as celery:
-        celery.receiver.report(celery.received[0]["delivery_tag"], "start")
-        await asyncio.sleep(0.005)
-        await report(celery, 0, "ack")
-    assert verbs == ["ack"]
-
-
 @pytest.mark.parametrize("has_early_ack", [False, True])
 @with_memory_node
 async def test_a_started_task_outlasts_its_channel(client, has_early_ack):
     await send(client, "ab")
     async with consuming(client) as celery:
-        celery.receiver.report(celery.received[0]["delivery_tag"], "start")
+        assert await celery.start(0)
         if has_early_ack:
             celery.receiver.settle(celery.received[0]["delivery_tag"], "early ack")
     await asyncio.sleep(3 * LEASE_SECONDS)
@@ -122,20 +110,17 @@ async def test_after_a_suspension_only_the_cluster_ends_the_lease_of_a_task(clie
         assert celery.names == "ab"
 
 
-@pytest.mark.parametrize("acks_late", [False, True])
 @pytest.mark.parametrize("seed", range(5))
 @with_memory_node
-async def test_prefetched_tasks_that_run_during_a_long_outage_are_not_repeated(client, monkeypatch, acks_late, seed):
+async def test_tasks_with_late_acks_that_run_during_a_long_outage_are_not_repeated(client, monkeypatch, seed):
     random = Random(seed)
     await send(client, "abc")
     async with consuming(client) as celery:
         with outage(client, monkeypatch):
             for index in range(3):
                 await asyncio.sleep(random.uniform(0.5, 2) * LEASE_SECONDS)
-                if not acks_late:
-                    await start(celery, index)
                 await asyncio.sleep(random.choice([0, LEASE_SECONDS]))
-                await (celery.settle(index) if acks_late else report(celery, index, "ack"))
+                await celery.settle(index)
             await asyncio.sleep(LEASE_SECONDS)
         await asyncio.sleep(LEASE_SECONDS)
 
@@ -157,40 +142,6 @@ async def test_a_prefetched_task_whose_worker_was_cut_off_from_a_working_cluster
 
         await report(celery, 0, "ack")
     assert (celery.names, (await client.stats("jobs"))["totals"]["acked"]) == ("a", 1)
-
-
-def refuse_extensions(client, monkeypatch):
-    def settle_others(delivery, verb, *options, settle=client.leases.settle):
-        if verb == "extend":
-            raise Unavailable("no leader")
-        return settle(delivery, verb, *options)
-
-    monkeypatch.setattr(client.leases, "settle", settle_others)
-
-
-@with_memory_node
-async def test_a_task_whose_start_cannot_be_recorded_is_acked(client, monkeypatch):
-    refuse_extensions(client, monkeypatch)
-    await send(client, "ab")
-    async with consuming(client) as celery:
-        await report(celery, 0, "start")  # the pool `solo` sends its ack only after the task
-        celery.receiver.report(celery.received[1]["delivery_tag"], "start")
-        await celery.settle(1, "early ack")
-        assert await tasks(client, "any") == {}
-
-
-@pytest.mark.parametrize("end", ["early ack", "ack"])
-@with_memory_node
-async def test_a_task_that_is_acked_at_its_start_takes_room_until_celery_settles_it(client, end, caplog, monkeypatch):
-    refuse_extensions(client, monkeypatch)
-    await send(client, "ab")
-    async with consuming(client, limit=1) as celery:
-        await report(celery, 0, "start")
-        assert celery.names == "a"
-
-        await celery.settle(0, end)
-        assert celery.names == "ab"
-    assert (list(await tasks(client, "any")), "cannot" in caplog.text) == (["b"], False)
 
 
 @with_memory_node

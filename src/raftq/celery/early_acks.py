@@ -1,11 +1,13 @@
-"""Tells the channel when a task without `acks_late` starts and ends. `started_tasks.py` keeps its lease meanwhile.
+"""Lets a task without `acks_late` start only after its record, and tells the channel when it starts and ends.
 
-Celery's ack cannot mark the start: the pool `solo` sends it only after the task. Celery settles nothing at the end, and
-sends its signals in the pool's process. So this module wraps the callbacks that a request gives to the pool.
+Celery's ack cannot mark the start: it does not hold the task back, and the pool `solo` sends it only after the task.
+Celery settles nothing at the end, and sends its signals in the pool's process. So this module wraps the callbacks that
+a request gives to the pool. `start_records.py` makes the record.
 """
 
 from collections.abc import Callable
 from functools import partial
+from time import monotonic
 from typing import Any, Final
 
 from celery.exceptions import TaskPredicate, WorkerLostError
@@ -17,6 +19,7 @@ from raftq.celery.task_requests import exception_of, is_revoked, submitted_reque
 from raftq.client.errors import one_line
 
 _INTERRUPTED: Final = "its worker shut down while it ran, so it may be partly or fully done"
+_HALF_PASSED: Final = "its worker stopped while it passed the task to a process, so it may or may not have run"
 #: What the pool `gevent` reports for a task that it has killed.
 _NO_OUTCOME: Final = (False, None, None)
 
@@ -25,6 +28,13 @@ def apply_async(celery_apply: Any, pool: Any, target: Callable[..., Any], *args:
     request = submitted_request(options)
     if request is None or request.task.acks_late:
         return celery_apply(pool, target, *args, **options)
+
+    # Prefork and solo get a task only when they can start it. The others keep the waiting tasks themselves.
+    keeps_waiting_tasks = pool.on_apply.__module__ in SILENT_POOLS
+    if not keeps_waiting_tasks and not _record_or_release(request):
+        # The task has a slot of Celery's semaphore, which the end of this empty job frees. After an error, Celery would
+        # free the slot itself, and recurse once for each waiting task.
+        return celery_apply(pool, _do_nothing, accept_callback=_do_nothing, callback=_do_nothing)
 
     hooks = {
         "accept_callback": _on_start,
@@ -36,19 +46,73 @@ def apply_async(celery_apply: Any, pool: Any, target: Callable[..., Any], *args:
         if options.get(name):
             options[name] = partial(hook, request, options[name])
 
-    if pool.on_apply.__module__ in SILENT_POOLS:
-        target = partial(_end_on_error, request, target)
+    if keeps_waiting_tasks:
+        gate = _StartGate(request)
+        target = partial(gate.call, partial(_end_on_error, request, target))
+        options |= gate.callbacks(options)
     return _end_on_error(request, celery_apply, pool, target, *args, **options)  # `solo` runs the task in this call
 
 
+class _StartGate:
+    """Records a task in the thread or greenlet that is about to run it. Without a record, it skips all of Celery's
+    functions, since gevent would print an error that stops the task.
+    """
+
+    def __init__(self, request: Any) -> None:
+        self._request = request
+        self._is_open = False
+
+    def callbacks(self, options: dict[str, Any]) -> dict[str, Callable[..., Any]]:
+        """These pools call no `error_callback`."""
+        hooks = {"accept_callback": self._open, "callback": self.call, "timeout_callback": self.call}
+        return {name: partial(hook, options[name]) for name, hook in hooks.items() if options.get(name)}
+
+    def call(self, function: Callable[..., Any], /, *args: Any, **named: Any) -> Any:
+        return function(*args, **named) if self._is_open else None
+
+    def _open(self, on_accepted: Callable[..., Any], /, pid: int, _accepted_at: float) -> None:
+        self._is_open = _record_or_release(self._request)
+        self.call(on_accepted, pid, monotonic())
+
+
+def _record_or_release(request: Any) -> bool:
+    """Return whether the task may start. If not, or if gevent's time limit ends the wait, it is delivered again."""
+    message = request.message
+    is_recorded = False
+    try:
+        is_recorded = message.channel.record_start(message.delivery_tag)
+    finally:
+        if not is_recorded:
+            state.task_ready(request)
+            message.channel.release_unstarted(message.delivery_tag)
+    return is_recorded
+
+
+def _do_nothing(*_: Any) -> None:
+    pass
+
+
 def flush(celery_flush: Any, pool: Any) -> None:
-    """At a shutdown, prefork forgets the jobs whose start it has not read yet, and their messages are released.
+    """At a shutdown, prefork forgets the jobs whose start it has not read yet.
 
     But a process runs each job that it has got. So keep these jobs, and the pool reports their start and their end.
     """
-    written = {key: job for key, job in pool._cache.items() if _has_start_hook(job) and _is_written(pool, job)}
+    jobs = {key: job for key, job in pool._cache.items() if _has_start_hook(job)}
+    written = {key: job for key, job in jobs.items() if _is_written(pool, job)}
     celery_flush(pool)
     pool._cache.update({key: job for key, job in written.items() if not job.ready()})
+
+    for key in jobs.keys() - written.keys() - pool._cache.keys():
+        _on_forgotten(jobs[key])
+
+
+def _on_forgotten(job: Any) -> None:
+    message = job._accept_callback.args[0].message
+    if job._write_to is None:
+        message.channel.release_unstarted(message.delivery_tag)
+    else:  # the pool may write the rest of the job
+        message.channel.on_task_start(message.delivery_tag)
+        message.channel.on_task_end(message.delivery_tag, Failure(_HALF_PASSED, is_always_kept=True))
 
 
 def _has_start_hook(job: Any) -> bool:

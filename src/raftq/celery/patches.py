@@ -52,10 +52,10 @@ _SENT_ONCE: Final = Protection(
 PROTECTIONS: Final = (
     # It is first, because it hides the callback by which the other hooks find the request.
     Protection(
-        "a task without acks_late becomes a dead letter if its worker dies",
+        "a task without acks_late never runs twice, and becomes a dead letter if its worker dies",
         hooks="early_acks",
         patched=("celery.concurrency.base:BasePool.apply_async",),
-        used=(*SILENT_POOLS, *_REVOKES, "celery.worker.state:active_requests"),
+        used=(*SILENT_POOLS, *_REVOKES, "celery.worker.state:active_requests", "celery.worker.state:task_ready"),
     ),
     Protection(
         "a task without acks_late that starts during a shutdown of prefork does not run again",

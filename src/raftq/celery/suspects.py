@@ -56,9 +56,9 @@ class Suspects:
         self._running = running
         self._lease_seconds = lease_seconds
         self._wake = wake
-        self._consumers: set[Consumer] = set()
+        self.consumers: set[Consumer] = set()
         self._stopping = asyncio.Event()
-        self._isolation = Isolation(self._consumers, self, lambda: False, self._stopping)
+        self._isolation = Isolation(self.consumers, self, lambda: False, self._stopping)
         self.settings: defaultdict[str, SettingsCache] = defaultdict(SettingsCache)
         self._failure_limits: dict[str, float] = {}
         self._has_settled = asyncio.Event()
@@ -79,11 +79,11 @@ class Suspects:
         """Wait until no suspect has its turn. The next turn closes the consumer."""
         await self._isolation.until_over(self.client)
         async with self.client.queue(queue).consume(lease_seconds=self._lease_seconds) as consumer:
-            self._consumers.add(consumer)
+            self.consumers.add(consumer)
             try:
                 yield consumer
             finally:
-                self._consumers.discard(consumer)
+                self.consumers.discard(consumer)
 
     async def is_last_attempt(self, delivery: Delivery) -> bool:
         """Return whether the next failure makes the task a dead letter."""
