@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
 from datetime import date, datetime
 from decimal import Decimal
+from enum import StrEnum
 from functools import cache
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple, TypedDict
@@ -61,14 +62,31 @@ class Payment(TypedDict):
     price: Decimal
     ids: list[uuid.UUID]
     day: date
+    seats: dict[int, str]
 
 
 def _payment(number: int, _: int) -> Payment:
-    return {"note": SECRET, "price": Decimal(f"{number}.10"), "ids": [uuid.UUID(int=number)], "day": date(2027, 1, 4)}
+    return {
+        "note": SECRET,
+        "price": Decimal(f"{number}.10"),
+        "ids": [uuid.UUID(int=number)],
+        "day": date(2027, 1, 4),
+        "seats": {number: "aisle"},
+    }
 
 
 #: What a producer in another language adds to the call of a task that does not declare `Payment`.
-PAYMENT_NOTES = {"raftq-types": {"body": {"price": "decimal", "ids": {"0": "uuid"}, "day": "date"}}}
+PAYMENT_NOTES = {
+    "raftq-types": {"body": {"price": "decimal", "ids": {"0": "uuid"}, "day": "date", "seats": ["int", {}]}}
+}
+
+
+class Reply(StrEnum):
+    """A class of the program, so that the worker of a task reads its result as the next step will."""
+
+    DONE = SECRET
+    CANCELLED = "cancelled"
+    NEVER_CLOSED = "never closed"
 
 
 type Pair[T] = tuple[T, T]
@@ -392,6 +410,9 @@ class Program:
         def after(result: str) -> None:
             self._record("after", result)
 
+        def after_task(body: Reply, _delivery: SyncDelivery) -> None:
+            after(body.value)
+
         def on_error(body: str, delivery: SyncDelivery) -> None:
             self._record("error", delivery.failed)
 
@@ -415,4 +436,8 @@ class Program:
             self.worker.handler(self.queue, **options)(other)
         self.first = self.sender.handler(self.first_queue, concurrency=1)(first)
         is_for_errors = self.rows["option"] == "error callback"
-        self.after = self.worker.handler(self.after_queue)(on_error if is_for_errors else after)
+        may_name_task = self.rows["send"] != "command"  # `--then` names only a queue
+        if self.is_task and may_name_task and self.rows["option"] == "follow-up":
+            self.after = TaskAdapter(self.worker, after_task, False, queue=self.after_queue)
+        else:
+            self.after = self.worker.handler(self.after_queue)(on_error if is_for_errors else after)
