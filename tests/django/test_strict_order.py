@@ -16,6 +16,7 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from raftq import AsyncClient, Worker
+from raftq.cli.check.scan import check_workers
 from raftq.testing import Recorder
 from raftq.worker.threads import django_connections
 from tests.django.helpers import awaiting, in_a_test_case, outbox_rows, rolled_back
@@ -217,3 +218,16 @@ def test_without_a_recorder_no_strict_call_leaves_a_test_case(ledger, client):
     with in_a_test_case():
         ledger.book.enqueue("rolled back", group="ada")
     assert (outbox_rows(), client.queues()) == ([], [])
+
+
+def test_the_check_warns_of_a_task_that_leaves_the_order_to_its_queue(ledger, client):
+    @ledger.worker.task(queue="undeclared")
+    def forgetful(): ...
+
+    for queue in "undeclared", "ledger":
+        client.define_queue(queue, {"strict_order": True})
+
+    reports = asyncio.run(check_workers({"worker": ledger.worker}, queues=["undeclared", "ledger"]))
+
+    warned = [report.queue for report in reports for each in report.findings if "do not declare it" in each.text]
+    assert warned == ["undeclared"]

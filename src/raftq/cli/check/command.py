@@ -70,8 +70,8 @@ def check(
     Run it from a new release, before its workers start. MODULE:NAME names a raftq.Worker, as for `raftq worker`, and
     the command connects as that worker would.
 
-    It checks waiting messages, the newest 500 acked messages of each handler, schedules and dead letters. It only
-    reads, and calls no handler. The exit code is 40 if there are errors.
+    It checks waiting messages, the newest 500 acked messages of each handler, schedules, dead letters and the
+    settings that the code declares. It only reads, and calls no handler. The exit code is 40 if there are errors.
 
     \b
     Example:

@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack, suppress
 from datetime import datetime
 from functools import partial
 
+from raftq.cli.check.declared_settings import check_declared_settings
 from raftq.cli.check.inspection import Inspector
 from raftq.cli.check.report import HandlerReport, Origin, Problem, QueueReport, Source, Verdict
 from raftq.cli.check.sample import Sample
@@ -65,7 +66,8 @@ async def check_workers(
                     inspector = Inspector(workers[name], own)
                     if dead := await _check_handled(report, sources, inspector):
                         by_dead_letter_queue.setdefault((sources, dead), []).append((report, inspector))
-                    await _check_declarations(report, sources, workers.values())
+                    await _check_schedules(report, sources, workers.values())
+                    await check_declared_settings(report, sources, workers[name], own[0])
             for (sources, dead), checks in by_dead_letter_queue.items():
                 await _check_dead_letters(sources, dead, checks)
         for report in () if any(report.exists for report in reports) else reports:
@@ -85,7 +87,7 @@ async def _check_handled(report: QueueReport, sources: Sources, inspector: Inspe
     return dead_letters_to(settings) if settings else None
 
 
-async def _check_declarations(report: QueueReport, sources: Sources, workers: Collection[Worker]) -> None:
+async def _check_schedules(report: QueueReport, sources: Sources, workers: Collection[Worker]) -> None:
     """Warn of each schedule of the queue whose decorator none of the workers has."""
     with suppress(Incomplete, Forbidden, NotFound):  # the check of the schedules' messages has reported it
         async for ticks in sources.scheduled(report.queue):
