@@ -10,7 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftq import Delivery, NewMessage, Worker
+from raftq import Delivery, NewMessage, Refused, Worker
+from raftq.client import internals
 from raftq.client.consuming.leases import CANCELLED_SECONDS_MAX
 from raftq.worker.jobs import supervisor
 from raftq.worker.running import run_loop
@@ -232,6 +233,20 @@ async def test_a_limit_that_is_set_while_the_job_runs_is_a_lock(client, is_bulk)
     async with at_work(program.worker):
         await asyncio.sleep(1)
         await client.define_queue(QUEUE, {"max_leased": 1})
+        await asyncio.sleep(70)
+    assert program.starts(0)[1] == pytest.approx(60, abs=1)
+
+
+@with_memory_node
+async def test_a_lease_counts_as_a_lock_if_the_settings_have_never_been_read(client, monkeypatch):
+    async def refuse(*_):
+        raise Refused(400, {})
+
+    await client.define_queue(QUEUE, GROUP_LOCK)
+    await send(client, "ada")
+    monkeypatch.setattr(internals, "queue_details", refuse)
+    program = Stubborn(client, {0: 60})
+    async with at_work(program.worker):
         await asyncio.sleep(70)
     assert program.starts(0)[1] == pytest.approx(60, abs=1)
 

@@ -97,11 +97,14 @@ async def wait_for_threads(delivery: Delivery) -> None:
 
 
 async def settings_for_locks(cache: SettingsCache, client: AsyncClient, queue: str) -> Mapping[str, Any]:
-    """The job still has its slot, which a cluster that is down must not take from the queues of another."""
+    """Return the queue's settings. If they could never be read, any lease may be a lock.
+
+    The job still has its slot, which a cluster that is down must not take from the queues of another.
+    """
     with suppress(TimeoutError):
         async with asyncio.timeout(SETTINGS_SECONDS if cache.latest else None):
             await cache.cached(client, queue)
-    return cache.latest
+    return cache.latest or {"max_leased": 1}
 
 
 def _holds_lock(delivery: Delivery, settings: Mapping[str, Any]) -> bool:
