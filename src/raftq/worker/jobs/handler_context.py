@@ -41,7 +41,7 @@ class HandlerContext(NamedTuple):
     timer: SharedTimer
     logs: LogSender
     kept_locks: KeptLocks
+    #: Creates the task of a call. With `Worker.capacity`, this and `has_capacity` are methods of the queue's `Slots`.
+    start_call: Callable[..., asyncio.Task[None]]
     is_stopping: Callable[[], bool] = lambda: False
-    #: With `Worker.capacity`, a queue has its own of these: see `Slots`.
-    start_call: Callable[..., asyncio.Task[None]] = asyncio.create_task
     has_capacity: Callable[[], bool] = lambda: True

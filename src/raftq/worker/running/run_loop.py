@@ -273,6 +273,7 @@ class WorkerRun:
             SharedTimer(),
             logs,
             self._kept_locks,
+            self._loop.create_task,
             self.stopping.is_set,
         )
         try:
@@ -565,7 +566,8 @@ class WorkerRun:
                         await prefetcher_of(consumer).drop_obsolete([delivery])
                         if lease.is_lost:
                             return  # the end of the block raises LeaseLost
-                    if self.stopping.is_set() or self._isolation.blocks(self._client_of(binding)):
+                    lacks_capacity = self._capacity is not None and queue_tasks.working.is_exceeded
+                    if lacks_capacity or self.stopping.is_set() or self._isolation.blocks(self._client_of(binding)):
                         await delivery.release()
                         return
                     on_work_done = partial(self._close_slot, binding, queue_tasks, slot)
