@@ -15,6 +15,10 @@ GRACE_SECONDS, TIMEOUT_SECONDS, PAUSE_SECONDS, BACKOFF_SECONDS, EXPIRES_SECONDS 
 SLOW_SECONDS = 8.0
 #: With `stalls`: the progress timeout, and the interval between two heartbeats of a job.
 PROGRESS_SECONDS, HEARTBEAT_SECONDS = 3.0, 2.0
+#: With `executors`: how long a thread outlives its job. The last is longer than a lock waits.
+THREAD_SECONDS = [0.5, 0.5, 8.0, 8.0, 40.0, 40.0, 40.0, 700.0]
+#: With `capacity`: from this time on, the capacity function allows all jobs.
+CAPACITY_SECONDS = 60.0
 #: Longer than the shortest lease, which must therefore be extended meanwhile.
 CLEANUP_SECONDS = 7.0
 #: The durations of long jobs, and the lease of their queues. Lists take only minutes, since their calls poll.
@@ -104,6 +108,8 @@ SHAPES = {
     "chain": "every third message has a follow-up message",
     "checkpoints": "ordinary jobs save a checkpoint and report progress",
     "threads": "a job that is interrupted goes on, like a thread, and asks whether it still has its messages",
+    "executors": "a job that hangs or stalls leaves a call in an executor, which must keep the job's lock",
+    "capacity": "the workers have a capacity function, whose values swing and fail",
     "uninterruptible": "a cancellation does not interrupt a job, as in a thread, and every second job checks for it",
     "swallows": "a job that is interrupted returns",
     "erratic": "a poison message raises an ordinary error at every second attempt",
@@ -122,6 +128,7 @@ KINDS = {
     "bad": "always fails",
     "rejected": "raises Rejected, or with `retry-on` an exception that is not retried",
     "hangs": "times out at its first attempt",
+    "stalls": "stops its heartbeats at its first attempt, unless it is in a list. All other jobs send heartbeats",
     "slow": "takes longer than a short lease",
     "pauses": "pauses its queue once",
     "pauses-group": "pauses its group once",
@@ -169,7 +176,7 @@ def features_of(seed):
         "two-clusters": share / 2,
     }
     shares |= dict.fromkeys(("slow-start", "recycle", "child-dies", "failed-start", "cleanup"), 0.5)  # for `processes`
-    shares |= dict.fromkeys(("threads", "swallows", "erratic", "deploys", "strict"), 0.5)
+    shares |= dict.fromkeys(("threads", "swallows", "erratic", "deploys", "strict", "executors"), 0.5)
     costly = "quick-first", "slow-rate", "group-rate", "no-retries", "gaps", "periodic", "unlimited"
     shares |= dict.fromkeys(costly, 0.0)
     if Random(f"{seed}/shared slots").random() < 0.2:
@@ -196,6 +203,8 @@ class Message:
     has_checkpoint: bool = False
     #: If not 0, the duration of its job.
     long_seconds: float = 0.0
+    #: If not 0, how long a thread outlives its job when that hangs or stalls.
+    thread_seconds: float = 0.0
     started_at: float | None = None
     successes: int = 0
     crashes: int = 0
@@ -271,7 +280,7 @@ class Plan:
         queue = QueuePlan(name, size, rng.choice([0.01, 0.2, 1.0]), options, settings, batch)
         queue.is_task = "tasks" in features and not size and "no-retries" not in features
         queue.has_untyped_argument = queue.is_task and "untyped" in features
-        common = "flaky", "slow", "expires"
+        common = "flaky", "slow", "expires", "stalls", *["hangs"] * ("executors" in features)
         shares = {kind: rng.choice([0.03, 0.25] if kind in common else [0.01, 0.05]) for kind in KINDS}
         for index in range(rng.randint(15, 40) + 2 * size):
             kinds = [kind for kind, share in shares.items() if rng.random() < share and kind in features]
@@ -280,6 +289,8 @@ class Plan:
             message.has_follow_up = "chain" in features and index % 3 == 0
             message.batch = None if message.has_follow_up else batch
             message.may_be_removed = message.kind == "expires"
+            if "executors" in features and message.kind in ("hangs", "stalls"):
+                message.thread_seconds = Random(f"{self._seed}/{message.number}/thread").choice(THREAD_SECONDS)
         if (queue.is_task or self.is_unlimited) and "deploys" in features and not features & OUTLASTS_DEPLOYMENTS:
             releases = Random(f"{self._seed}/{name}/releases")
             for message in queue.messages:

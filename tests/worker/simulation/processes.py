@@ -20,6 +20,7 @@ from raftq.worker.calls.hanging_jobs import HangWatch
 from raftq.worker.processes import pool  # noqa: F401 - imported before its clocks are replaced
 from tests.client.memory_node import EPOCH_SECONDS, URL, MemoryConnection
 from tests.worker.simulation.child_processes import SimulatedChild
+from tests.worker.simulation.executors import abandoned_calls
 from tests.worker.simulation.garbage import CollectorOfCurrentProcess, Garbage
 from tests.worker.simulation.plan import RELEASES
 
@@ -42,6 +43,10 @@ class Process(NodeLoop):
         self.release = self.next_release = RELEASES[0]
         #: Queue -> the number of running calls, and its maximum.
         self.running, self.peak = Counter(), Counter()
+        #: Queue -> the number of calls that have not returned, including those that only settle their messages.
+        self.in_function = Counter()
+        #: The calls that jobs have left in executors, and the worker's capacity function if it has one.
+        self.executor_calls, self.sensor = {}, None
         #: Queue -> the start of its latest call.
         self.started_at = Counter()
         #: The child processes that were started, and the time until which they fail to start.
@@ -187,6 +192,7 @@ def deterministic(scheduler):
         "raftq.worker.processes.pool.WorkerLocation.of": lambda worker: worker,
         "raftq.worker.calls.hanging_jobs.HangWatch._report": _checked_hang_report,
         "raftq.worker.failed_frames.collector": CollectorOfCurrentProcess(),
+        "raftq.worker.threads.interrupted_calls.abandoned_calls": abandoned_calls,
         "secrets.token_bytes": random.randbytes,
         # An abandoned task is never freed, and would keep the whole run in memory.
         "raftq.worker.threads.thread_pool._abandon": lambda task, _name: task.cancel(),

@@ -29,6 +29,7 @@ from raftq.client.consuming.delivery import lease_of
 from raftq.worker.logs.log_capture import own_sink
 from raftq.worker.processes.messages import NotStarted
 from tests.worker.simulation import flask_app, plan
+from tests.worker.simulation.capacity import Sensor
 from tests.worker.simulation.child_processes import current_child
 from tests.worker.simulation.processes import persist
 
@@ -138,6 +139,9 @@ async def work(process):
             )
             if "flask" in world.features:
                 flask_app.install(process)
+            if "capacity" in world.features:
+                process.sensor = Sensor(process)
+                process.worker.capacity(process.sensor.capacity)
             for queue in world.plan.queues:
                 Handler(process, queue).register()
             if len(clients) > 1:  # as for a second backend of Django
@@ -209,6 +213,13 @@ class Handler:
             worker._bindings[-1].handlers[0].is_interruptible = False
 
     async def _call(self, bodies, deliveries):
+        self._process.in_function[self._queue.name] += 1
+        try:
+            return await self._act_out(bodies, deliveries)
+        finally:
+            self._process.in_function[self._queue.name] -= 1
+
+    async def _act_out(self, bodies, deliveries):
         world, safety = self._world, self._world.safety
         jobs = [(world.plan.messages[body["number"]], each) for body, each in zip(bodies, deliveries, strict=True)]
         for body in bodies:
@@ -290,7 +301,9 @@ class Handler:
     def _acts_out_kind(self, message, delivery):
         if message.kind == "poison" and "erratic" in self._world.features:
             return delivery.failures % 2 == message.number % 2
-        return message.kind != "hangs" or not delivery.failures
+        if message.kind == "stalls" and self._queue.size:
+            return False
+        return message.kind not in ("hangs", "stalls") or not delivery.failures
 
     async def _do_work(self, jobs):
         world, queue = self._world, self._queue
@@ -300,7 +313,16 @@ class Handler:
         slow_seconds = plan.TIMEOUT_SECONDS - 1 if "hangs" in world.features else plan.SLOW_SECONDS
         seconds = {"hangs": 1e6, "probe": PROBE_SECONDS, "slow": slow_seconds}
         longest = max(message.long_seconds for message, _ in jobs)
-        await asyncio.sleep(max(longest, *(seconds.get(kind, queue.call_seconds) for kind in kinds | {"good"})))
+        try:
+            await self._work_for(
+                jobs, max(longest, *(seconds.get(kind, queue.call_seconds) for kind in kinds | {"good"}))
+            )
+            if "stalls" in kinds:
+                await self._stall(*jobs[0])
+        except asyncio.CancelledError:
+            if "executors" in world.features and kinds & {"hangs", "stalls"} and not current_child.get():
+                world.locks.leave_thread(self._process, queue, jobs)
+            raise
         world.check(queue.size or not lease_of(jobs[0][1]).is_lost, "runs-without-lease", jobs[0][0])
         if not current_child.get():
             world.safety.check_notices(jobs)
@@ -312,6 +334,18 @@ class Handler:
                 next(message for message in acting if message.kind == "poison").crashes += 1
                 world.restart(self._process)
             await self._process.create_future()
+
+    async def _work_for(self, jobs, seconds):
+        while "stalls" in self._world.features and not self._queue.size and seconds > plan.HEARTBEAT_SECONDS:
+            await asyncio.sleep(plan.HEARTBEAT_SECONDS)
+            jobs[0][1].heartbeat()
+            seconds -= plan.HEARTBEAT_SECONDS
+        await asyncio.sleep(seconds)
+
+    async def _stall(self, message, delivery):
+        delivery.heartbeat()
+        await asyncio.sleep(plan.PROGRESS_SECONDS + 0.2)
+        self._world.check(False, "stall-unnoticed", message)
 
     async def _save_checkpoint(self, message, delivery):
         def step() -> int:

@@ -7,6 +7,7 @@ import math
 from collections import Counter
 
 from tests.worker.simulation import plan, program
+from tests.worker.simulation.executors import LOCK_SECONDS
 
 #: A message starts within this time while a worker has a free slot for it.
 START_SECONDS = 8
@@ -20,7 +21,8 @@ async def watch_starts(world, queue):
     # A list keeps its messages while it is split, and while it waits for a shared slot.
     holds_lists = queue.size and features & {*plan.KINDS, "total", "processes"}
     keeps_prefetch = "prefetch" in features and not (queue.processes or "total" in features)
-    if features & HOLDS_MESSAGES or holds_lists or keeps_prefetch:
+    knows_groups = "executors" in features and "group-rate" not in features  # a lock holds up only its own group
+    if features & (HOLDS_MESSAGES - {"ordered"} if knows_groups else HOLDS_MESSAGES) or holds_lists or keeps_prefetch:
         return
     rate_seconds = queue.settings.get("rate_seconds", 0)
     free_seconds = Counter()
@@ -28,15 +30,23 @@ async def watch_starts(world, queue):
         calls = queue.calls
         await asyncio.sleep(1)
         waiting = [each for each in queue.messages if each.id and each.started_at is None and not each.may_be_removed]
+        waiting = [each for each in waiting if _is_next_of_group(queue, each)]
         for process in world.workers():
             has_started = queue.calls > calls if rate_seconds else process.started_at[queue.name] > world.now - 1
             # Queues take turns, so each finished job of another queue frees a slot for the limited queue too.
             could_start = rate_seconds or _has_free_slot(world, process, queue)
+            if process.sensor and process.running[queue.name] >= process.sensor.allowed(queue.name):
+                could_start = False
             fits = any(each.release in (None, process.release) for each in waiting)
             is_held_up = fits and could_start and not has_started and not world.is_probing
             free_seconds[process] = free_seconds[process] + 1 if is_held_up else 0
         bound = START_SECONDS + (2 * (rate_seconds + plan.BUSY_SECONDS) if rate_seconds else 0)  # one lease is wasted
         world.check(max(free_seconds.values(), default=0) <= bound, "held-up", waiting[:1])
+
+
+def _is_next_of_group(queue, message):
+    earlier = (each for each in queue.messages if each.group == message.group and each.number < message.number)
+    return message.group is None or all(each.count("ack", "reject") for each in earlier)
 
 
 def _has_free_slot(world, process, queue):
@@ -86,12 +96,14 @@ def _calls_max(world, queue):
 
 def _seconds_max(world):
     """One message at a time, plus all waits that the program has asked for."""
-    seconds = 45.0 + 180 * ("breaker" in world.features)
+    seconds = 45.0 + 180 * ("breaker" in world.features) + plan.CAPACITY_SECONDS * ("capacity" in world.features)
     for queue in world.plan.queues:
         kinds, attempts = Counter(message.kind for message in queue.messages), queue.options["retries"] + 2
         calls = _calls_max(world, queue) + kinds.total()
         seconds += calls * (queue.call_seconds + queue.options.get("wait_seconds", 0) + 0.1)
-        seconds += (kinds["hangs"] + kinds["slow"]) * plan.SLOW_SECONDS * 8 + kinds["poison"] * attempts * 35
+        seconds += (kinds["hangs"] + kinds["stalls"] + kinds["slow"]) * plan.SLOW_SECONDS * 8
+        seconds += kinds["poison"] * attempts * 35
+        seconds += 2 * sum(min(message.thread_seconds, LOCK_SECONDS) for message in queue.messages)
         backoff_seconds = plan.BACKOFF_SECONDS * 2**attempts if "ordered" in world.features else 1
         seconds += (kinds.total() - kinds["good"]) * backoff_seconds
         seconds += kinds.total() * queue.settings.get("rate_seconds", 0)
@@ -104,7 +116,7 @@ def _seconds_max(world):
             seconds += deployments * 3 * (max(plan.RELEASE_SECONDS) + 2)
         if queue.processes:
             start_seconds = 80 if "slow-start" in world.features else 0.1
-            seconds += 30 + start_seconds * (2 + calls / 7 + (kinds["poison"] + kinds["hangs"]) * 8)
+            seconds += 30 + start_seconds * (2 + calls / 7 + (kinds["poison"] + kinds["hangs"] + kinds["stalls"]) * 8)
     return seconds
 
 

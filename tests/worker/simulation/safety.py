@@ -19,7 +19,7 @@ CANCELLED_SECONDS, EXPIRED_SECONDS = 1.2, 0.2
 #: From the manual: how long a lone attempt without a settlement stops other clusters and its own.
 OTHER_CLUSTERS_SECONDS, OWN_CLUSTER_SECONDS = 10, 300
 #: With these features, a worker releases messages for other reasons than a lack of slots, or loses them.
-RETURNS_MESSAGES = {*plan.FAULTS, "poison", "pauses", "pauses-group", "breaker", "bulk"}
+RETURNS_MESSAGES = {*plan.FAULTS, "poison", "pauses", "pauses-group", "breaker", "bulk", "capacity"}
 #: How often each worker may release a message before its job starts.
 RELEASES_MAX = 3
 
@@ -93,6 +93,8 @@ class Safety:
             "suspension" in self._features or all(self._running[key] == 1 for key in held), "runs-twice-at-once", held
         )
         self._check_alone(process, queue, jobs)
+        if process.sensor:
+            process.sensor.check_start(queue)
         for message, delivery in jobs:
             self._check_start(queue, message, delivery)
             check(message.release in (None, process.release), "runs-in-another-release", message)
@@ -134,6 +136,7 @@ class Safety:
             message,
         )
         self._check_declared(queue, message, delivery)
+        world.locks.check_start(queue, message)
         check(delivery.receipt not in self._proven or message.may_be_removed, "runs-proven-poison", message)
         if not self._features & {*plan.DELAYS_RESPONSES, "delete"}:
             check(world.now < (message.cancelled_at or math.inf) + CANCELLED_SECONDS, "runs-cancelled", message)
@@ -224,10 +227,15 @@ class Safety:
             self._check(issuer == cluster, "receipt-of-another-cluster", (verb, item))
             if verb == "lease":
                 self._on_lease(item)
+                if process.sensor:
+                    process.sensor.check_lease(queue)
                 if queue.declared:
                     self._lacked.setdefault(item["receipt"], self._missing_settings(queue))
             elif verb != "extend" or item["status"] != "done":
                 self._on_lease_end(process, item["receipt"])
+                if b"made no progress" in exchange.body:
+                    message = self._leased[item["receipt"]]
+                    self._check(message.kind == "stalls", "stalls-with-progress", message)
                 if item["status"] == "done":
                     self._on_settlement(process, queue, item["receipt"], verb)
             elif b"expiry_reason" in exchange.body and decode(exchange.body).get("expiry_reason"):
@@ -301,7 +309,7 @@ class Safety:
         may_be_unfinished = self._features & {"long", "hangs", "poison", "bad-results"} or queue.processes
         is_undone = verb == "release" and verdict == "succeeded" and message.cancelled_at is not None
         self._check(not (is_undone and is_only_cancelled) or may_be_unfinished, "finished-work-undone", message)
-        has_failed = verdict in ("failed", "unknown") or (verdict, message.kind) == ("started", "hangs")
+        has_failed = verdict in ("failed", "unknown") or (verdict == "started" and message.kind in ("hangs", "stalls"))
         is_suspect = verb == "reject" and message.count(None)
         self._check(verb in ("ack", "release") or has_failed or is_suspect, "blamed-without-failure", message)
 

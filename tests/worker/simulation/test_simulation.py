@@ -57,6 +57,9 @@ pytestmark = pytest.mark.slow
         "0 4 --features no-retries,poison,erratic",
         "0 6 --features declared,ordered,strict,delete,two-workers,bad,tasks",
         "0 4 --features declared,max-leased,rate,delete,bulk,lossy",
+        "0 4 --features executors,hangs,stalls,ordered,two-workers,capacity,cancel,slow,checkpoints",
+        "0 2 --features executors,hangs,ordered,bulk,capacity,wait",
+        "0 3 --features stalls,slow,checkpoints,silent-node,processes,capacity",
         *(pytest.param(f"{first} {first + 35}", marks=pytest.mark.extended) for first in range(20, 545, 35)),
         "0 5 --twice --features batch,chain,checkpoints,flaky,bad,kill,silent-node,processes,child-dies",
     ],
@@ -78,6 +81,56 @@ PLANTED_BUGS = {
         "runs-without-setting",
         "0 6 --features declared,ordered,delete",
         "worker.declaring.declared_queue.DeclaredQueue._is_verified = lambda *_: True",
+    ),
+    "a timed-out thread loses its lock": (
+        "lock-shared",
+        "0 4 --features executors,hangs,ordered",
+        "worker.threads.kept_locks.KeptLocks.keep = lambda *_: False",
+    ),
+    "a stalled thread loses its lock": (
+        "lock-shared",
+        "0 4 --features executors,stalls,ordered",
+        "worker.jobs.progress_supervisor.ProgressSupervisor._before_interruption = lambda _: None",
+    ),
+    "a list does not wait for its timed-out thread": (
+        "lock-shared",
+        "0 4 --features executors,hangs,ordered,bulk",
+        "worker.bulk.held_message.wait_for_threads = lambda _: asyncio.sleep(0)",
+    ),
+    "a lock keeps its slot": (
+        "held-up",
+        "0 8 --features executors,hangs,ordered",
+        (
+            "worker.jobs.job_attempt.JobAttempt._keep_lock = lambda *arguments: keep_slot(*arguments)\n"
+            "async def keep_slot(attempt, outcome):\n"
+            "    await raftq.worker.threads.kept_locks.wait_for_threads(attempt._delivery)\n"
+            "    return outcome"
+        ),
+    ),
+    "a heartbeat restarts no time": (
+        "stalls-with-progress",
+        "0 4 --features stalls,slow",
+        "client.consuming.lease.Lease.heartbeat = lambda _: None",
+    ),
+    "an outage stalls a job that reports": (
+        "stalls-with-progress",
+        "0 4 --features stalls,checkpoints,silent-node",
+        "client.consuming.lease.Lease.storing_progress = lambda _: __import__('contextlib').nullcontext()",
+    ),
+    "a stalled job runs on": (
+        "stall-unnoticed",
+        "0 4 --features stalls",
+        "worker.calls.progress_timer.ProgressTimer.deadline = float('inf')",
+    ),
+    "a lower capacity leaves the long polls open": (
+        "leases-without-capacity",
+        "0 6 --features capacity,ordered,slow,two-workers",
+        "worker.running.capacity.Slots.lower = lambda self, count: asyncio.sleep(0, self.resize(count))",
+    ),
+    "any capacity above 0 allows all jobs": (
+        "over-capacity",
+        "0 6 --features capacity,slow",
+        ("worker.running.capacity.share_out = lambda capacity, concurrencies, *_: concurrencies if capacity else [0]"),
     ),
     "only renewals find cancellations": (
         "cancellation-unnoticed",

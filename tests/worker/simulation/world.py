@@ -8,6 +8,7 @@ from raftq import Batching
 from raftq.chaos.simulation.event_loop import Scheduler
 from tests.client.memory_node import MemoryNode
 from tests.worker.simulation import deployments, program, progress
+from tests.worker.simulation.executors import Locks
 from tests.worker.simulation.faults import Fault
 from tests.worker.simulation.plan import FAULTS, RELEASES, Plan
 from tests.worker.simulation.processes import Cluster, Process, deterministic
@@ -20,6 +21,7 @@ class World:
     def __init__(self, seed, features, is_traced=False):
         self.scheduler, self.features, self.is_traced = Scheduler(seed), features, is_traced
         self.plan, self.safety = Plan(seed, features), Safety(self)
+        self.locks = Locks(self)
         #: Rule -> its violation. The run ends at the first.
         self.violations = {}
         self._processes = []
