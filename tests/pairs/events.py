@@ -19,6 +19,7 @@ from raftq.node.local.polling import wait_until
 from raftq.worker.failures import queue_setup, unfit_jobs
 from raftq.worker.jobs.isolation import record_lone_attempt
 from tests.pairs import waiting_poll
+from tests.pairs.broken_worker import prove_a_worker_broken
 from tests.pairs.program import NEVER_SECONDS, SECRET
 from tests.pairs.services import WAIT_SECONDS
 
@@ -497,6 +498,7 @@ FAILURE = {
     "lone attempt": Steps(second=run_alone_after_crash),
     "another release": Steps(second=leave_to_this_release),
     "invalid body": Steps(second=refuse_body_in_older_release),
+    "broken worker": Steps(second=prove_a_worker_broken),
     "redrive": Steps(second=reject_and_redrive),
     "retry_on": Steps(second=reject_find_and_redrive),
     "edit": Steps(second=reject_and_edit),

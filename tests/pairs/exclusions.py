@@ -68,6 +68,9 @@ INEXPRESSIBLE = [
     # Only raftq's own workers name their release.
     "failure=another release|invalid body, handler=SQS consumer|Recorder",
     "failure=another release|invalid body, send=Celery task",
+    # A program has one backend of Django, and Celery never stands back. The recorder has no second worker.
+    f"failure=broken worker, {_TASKS}|Celery task",
+    "failure=broken worker, handler=Recorder",
     # An invalid body waits only in a handler's queue that has no `dead_letter_queue`, which these rows set.
     "failure=invalid body, kinds=task|named task",
     f"failure=invalid body, {_TASKS}",
