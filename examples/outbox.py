@@ -15,7 +15,7 @@ from typing import Any
 
 from psycopg import AsyncConnection
 
-from raftq import AsyncClient, Worker, current_async_delivery, outbox
+from raftq import Worker, current_async_delivery, outbox
 
 type Database = AsyncConnection[tuple[Any, ...]]
 
@@ -36,23 +36,20 @@ async def database() -> Database:
 
 
 async def prepare() -> None:
-    """Create the tables, and a queue that keeps the order of the payments of each account."""
     async with await database() as db:
         await db.execute(TABLES)
         for statement in outbox.statements():
             await db.execute(statement)
-    async with AsyncClient() as client:
-        await client.queue("payments").define(strict_order=True)
 
 
 async def pay(account: str, cents: int) -> None:
     async with await database() as db:
         made = await db.execute("INSERT INTO payments (account, cents) VALUES (%s, %s) RETURNING id", (account, cents))
         [payment] = await made.fetchone() or ()
-        await outbox.enqueue(db, post.using(group=account).message(payment, account, cents))
+        await outbox.enqueue(db, post.message(payment, account, cents))
 
 
-@worker.task(queue="payments", lease_seconds=10)
+@worker.task(queue="payments", strict_order=True, group_by="account", lease_seconds=10)
 async def post(payment: int, account: str, cents: int) -> None:
     delivery = current_async_delivery()
     assert delivery

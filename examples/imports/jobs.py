@@ -17,7 +17,10 @@ CALL_SIZE = 25
 worker = Worker()
 
 
-@worker.bulk_handler(CHUNKS, size=CALL_SIZE, concurrency=4, retries=3, dead_letter_queue=DEAD)
+# `fair` lets the customers take turns, and the limit per group allows pausing one customer.
+@worker.bulk_handler(
+    CHUNKS, size=CALL_SIZE, concurrency=4, fair=True, max_leased_per_group=CALL_SIZE, retries=3, dead_letter_queue=DEAD
+)
 async def embed(chunks: list[str], deliveries: list[Delivery]) -> BulkResult[list[float]]:
     """Make one call of the API for each customer in the list. After a 429, only that customer waits."""
     by_customer = defaultdict[str, dict[Delivery, str]](dict)

@@ -9,8 +9,7 @@ WORKER_GRANTS = [Grant(scope="consume", names="import*")]
 
 
 def define_queues(client: Client) -> None:
-    # `fair` lets the customers take turns. `max_leased_per_group` allows pausing one customer, and can only be added
-    # while the queue is empty.
+    # The worker's token lacks `admin`, so the worker waits until the queue has the settings that `embed` declares.
     client.queue(CHUNKS).define(fair=True, max_leased_per_group=CALL_SIZE, dead_letter_queue=DEAD)
     client.queue(DOCUMENTS).define(dead_letter_queue=DEAD)
 

@@ -20,16 +20,9 @@ DAY = 86_400.0
 worker = Worker()
 
 
-@worker.on_start
-async def define() -> None:
-    """Define the payments queue: one payment per customer at a time, in order, and at most 10 per second in total."""
-    payments = worker.client.queue("payments")
-    await payments.define(strict_order=True, rate_limit=10, dead_letter_queue="payments.dead")
-
-
-@worker.task(queue="payments", lease_seconds=10)
+@worker.task(queue="payments", strict_order=True, rate_limit=10, lease_seconds=10)
 def pay(pk: int) -> None:
-    """Pay an order, whose message commits together with it.
+    """Pay an order, whose message commits together with it. Each customer's orders are paid one after another.
 
     If the worker is killed at any point, the job runs again. It is idempotent: the partner charges once per key, and
     only the transaction that changes `paid` enqueues the mail.

@@ -2,7 +2,6 @@
 
 import asyncio
 import sqlite3
-import subprocess
 import sys
 import threading
 from collections import Counter
@@ -138,8 +137,7 @@ def test_the_schedule_of_wages_ticks_on_the_weekday_of_the_payday_and_a_late_job
 @pytest.fixture
 def previews(client):
     """The module, whose `pages` lists the job of each rendered page. Jobs wait in their first page for `may_go_on`."""
-    command, source = blocks("idempotency.md", "Let a new job stop the running one")
-    subprocess.run([sys.executable, "-m", *command.split()], check=True, capture_output=True)
+    [source] = blocks("idempotency.md", "Let a new job stop the running one")
     pages = []
     may_go_on = threading.Event()
 
