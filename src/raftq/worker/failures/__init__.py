@@ -1,1 +1,3 @@
-"""What happens when a job fails: the decision (`decision.py`), the circuit breaker, poison messages, and the logs."""
+"""What happens when a job fails: the decision (`decision.py`), the circuit breaker, standing back (`streak.py`),
+poison messages, and the logs.
+"""
