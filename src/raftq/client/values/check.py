@@ -57,13 +57,16 @@ def check_result(name: str, result: HandedOver, declared: ValueType | None, rece
     elif declared is not None and receiver != "caller":
         _check_as_own_classes(name, result.value, receiver, bytes_max)
 
-    if result.may_have_models and receiver == "batch":
-        advice.warn_of_unloaded_columns(name, result.value)
+    if receiver == "caller":
+        return
+
     if receiver == "next step":
         if not is_intact:
             _refuse_losses(result.value)
         if declared is None:
             advice.warn_of_loss(name, result.value)
+    elif result.may_have_models:
+        advice.warn_of_unloaded_columns(name, result.value)
 
 
 def for_next_steps(name: str, result: HandedOver, steps: NextSteps | None, bytes_max: int) -> HandedOver:
