@@ -146,13 +146,14 @@ def check_ignored_namespace(own_urls: str | Sequence[str], *, has_token: bool) -
 
 
 def _names_other_nodes(own_urls: str | Sequence[str]) -> bool:
-    """Return whether RAFTQ_URL is set, and has none of these nodes."""
-    # While `raftq worker` imports a program, reading the missing variable would choose the cluster in ./data.
-    if "RAFTQ_URL" not in os.environ or not os.environ["RAFTQ_URL"]:
+    """Return whether the environment names a cluster, and none of these nodes."""
+    # While `raftq worker` imports a program, reading a missing RAFTQ_URL would choose the cluster in ./data.
+    text = urls() if "RAFTQ_URL" in os.environ else os.environ.get(LOCAL_URL_VARIABLE)
+    if not text or text is DEFAULT_URL:
         return False
 
     try:
-        named = node_urls(os.environ["RAFTQ_URL"])
+        named = node_urls(text)
     except ValueError:
         return True
     return set(map(local_address, named)).isdisjoint(map(local_address, node_urls(own_urls)))
