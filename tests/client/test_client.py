@@ -38,7 +38,7 @@ async def test_without_urls_the_client_uses_the_environment(node: Node, monkeypa
     made_before = AsyncClient()  # as at the top of a module that a test imports
     monkeypatch.delenv("RAFTQ_TOKEN")
     monkeypatch.setenv("RAFTQ_NAMESPACE", '"billing"\r')  # from an .env file
-    async with made_before as client, client_of(node) as other:
+    async with made_before as client, AsyncClient(node.url, namespace="default") as other:
         await client.define_queue("jobs")
         assert (len(await client.queues()), await other.queues()) == (1, [])
 
