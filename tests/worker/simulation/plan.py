@@ -19,6 +19,8 @@ PROGRESS_SECONDS, HEARTBEAT_SECONDS = 3.0, 2.0
 THREAD_SECONDS = [0.5, 0.5, 8.0, 8.0, 40.0, 40.0, 40.0, 700.0]
 #: With `capacity`: from this time on, the capacity function allows all jobs.
 CAPACITY_SECONDS = 60.0
+#: With `broken-worker`: when that worker is repaired, and the retries, which outlast the first proof.
+BROKEN_SECONDS, BROKEN_RETRIES = 40.0, 5
 #: Longer than the shortest lease, which must therefore be extended meanwhile.
 CLEANUP_SECONDS = 7.0
 #: The durations of long jobs, and the lease of their queues. Lists take only minutes, since their calls poll.
@@ -100,6 +102,7 @@ SHAPES = {
     "recycle": "child processes are replaced after a few jobs",
     "broken-connection": "a timeout in a child process leaves a database connection unusable",
     "two-workers": "two workers run",
+    "broken-worker": "with `two-workers`, the older one fails each single job of the first queue, until it is repaired",
     "total": "the workers have a total_concurrency",
     "late-queue": "the workers start before their queues exist",
     "trickle": "messages arrive five at a time",
@@ -239,6 +242,7 @@ class QueuePlan:
     processes: int = 0
     is_task: bool = False
     has_untyped_argument: bool = False
+    has_broken_worker: bool = False
     #: Those of `settings` that only the handler declares.
     declared: dict[str, Any] = field(default_factory=dict)
 
@@ -301,6 +305,8 @@ class Plan:
             self._make_long(queue, rng)
         if "no-retries" in features:
             options |= {"retries": FAILURES_MAX - 1, "backoff_seconds": 0.0}
+        if name == "a" and {"broken-worker", "two-workers"} <= features and not size and "breaker" not in features:
+            self._add_backlog_for_broken_worker(queue)
         if name == "a" and "quick-first" in features:
             self._add_quick_then_slow(queue, rng)
         if "slow-rate" in features:
@@ -316,6 +322,13 @@ class Plan:
             switches = {"strict_order": "strict", "fair": "fair"}
             queue.settings |= {name: True for name, feature in switches.items() if feature in self._features}
         queue.declared = {name: value for name, value in queue.settings.items() if name in DECLARABLE}
+
+    def _add_backlog_for_broken_worker(self, queue):
+        queue.has_broken_worker = True
+        queue.call_seconds = 0.5
+        queue.options["retries"] = max(queue.options["retries"], BROKEN_RETRIES)
+        for number in range(30):
+            self.add(queue, "good").group = f"a{number % 8}" if "ordered" in self._features else None
 
     def _add_quick_then_slow(self, queue, rng):
         queue.call_seconds = 0.0

@@ -307,6 +307,10 @@ class Handler:
 
     async def _do_work(self, jobs):
         world, queue = self._world, self._queue
+        if world.broken_workers.is_broken(self._process, queue) and jobs[0][0].kind != "probe":
+            world.safety.verdicts[jobs[0][1].receipt] = "failed"
+            world.safety.failed_by_worker.add(jobs[0][1].receipt)
+            raise OSError(_URL)
         if "checkpoints" in world.features and not queue.size and jobs[0][0].kind != "probe":
             await self._request(jobs[0][1], self._save_checkpoint(*jobs[0]))
         kinds = {message.kind for message, delivery in jobs if self._acts_out_kind(message, delivery)}

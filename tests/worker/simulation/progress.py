@@ -37,6 +37,8 @@ async def watch_starts(world, queue):
             could_start = rate_seconds or _has_free_slot(world, process, queue)
             if process.sensor and process.running[queue.name] >= process.sensor.allowed(queue.name):
                 could_start = False
+            if world.broken_workers.stands_back(process, queue):  # the healthy worker must start these messages
+                could_start = False
             fits = any(each.release in (None, process.release) for each in waiting)
             is_held_up = fits and could_start and not has_started and not world.is_probing
             free_seconds[process] = free_seconds[process] + 1 if is_held_up else 0
@@ -83,6 +85,7 @@ def _calls_max(world, queue):
     attempts, search = retries + 2, 2 * math.log2(max(queue.size, 1)) + 1
     cheap = {"good", "slow", "acks", "transacts", "expires"} | ({"flaky"} if "returns" in features else set())
     troubled = sum(message.kind not in cheap for message in queue.messages)
+    troubled += len(queue.messages) * queue.has_broken_worker
     lists = queue.options["concurrency"] * (1 + ("two-workers" in features))
     faults = 2 * len(features & set(plan.FAULTS) - {"lossy", "pause", "cancel", "cancel-batch"})
     faults += sum(message.crashes for message in world.plan.messages)
@@ -114,6 +117,8 @@ def _seconds_max(world):
         if world.plan.deploys:  # in an ordered group, each job may need the next deployment
             deployments = kinds.total() if "ordered" in world.features else attempts + 2
             seconds += deployments * 3 * (max(plan.RELEASE_SECONDS) + 2)
+        if queue.has_broken_worker:  # its repair, and the longest backoff
+            seconds += plan.BROKEN_SECONDS + plan.BACKOFF_SECONDS * 2**plan.BROKEN_RETRIES
         if queue.processes:
             start_seconds = 80 if "slow-start" in world.features else 0.1
             seconds += 30 + start_seconds * (2 + calls / 7 + (kinds["poison"] + kinds["hangs"] + kinds["stalls"]) * 8)

@@ -35,6 +35,8 @@ class Safety:
         self._issuers = {}
         #: Receipt -> what the handler has found for this message itself: started, succeeded, failed or unknown.
         self.verdicts = {}
+        #: The receipts of the jobs that have failed because their worker was broken.
+        self.failed_by_worker = set()
         #: Receipt -> the delivery of a thread that has outlived its job.
         self.interrupted = {}
         #: Receipt -> the number of its calls whose Flask context is still open.
@@ -97,6 +99,7 @@ class Safety:
             process.sensor.check_start(queue)
         for message, delivery in jobs:
             self._check_start(queue, message, delivery)
+            world.broken_workers.check_start(process, queue, message, delivery)
             check(message.release in (None, process.release), "runs-in-another-release", message)
             # A message whose lease has expired gets an extra attempt.
             is_last = delivery.failures >= max(queue.options["retries"] + (delivery.nack_reason is None), 1)
@@ -173,6 +176,8 @@ class Safety:
         """A message is not leased and released in a circle, and releases use little of a rate."""
         if self._features & RETURNS_MESSAGES or self._world.is_probing:
             return
+        if self._world.broken_workers.anyone_stands_back(queue):
+            return
         workers = 1 + ("two-workers" in self._features)
         self._releases[message.number] += 1
         if self._world.plan.deploys:  # the delay doubles, and the other release gets the job once after each refusal
@@ -227,6 +232,7 @@ class Safety:
             self._check(issuer == cluster, "receipt-of-another-cluster", (verb, item))
             if verb == "lease":
                 self._on_lease(item)
+                world.broken_workers.on_lease(process, queue, item["receipt"], self._leased[item["receipt"]])
                 if process.sensor:
                     process.sensor.check_lease(queue)
                 if queue.declared:
@@ -301,6 +307,7 @@ class Safety:
         self._check(verb != "ack" or not self.awaiting_teardown[receipt], "ack-before-teardown", message)
         is_repeated = message.leases[receipt] == verb
         message.leases[receipt] = verb
+        self._world.broken_workers.on_settlement(queue, receipt, verb)
         if verb == "release" and not is_repeated:
             self._check_releases(queue, message)
         self._check(receipt not in self.interrupted or self.interrupted[receipt].lost, "not-told", message)
@@ -360,7 +367,8 @@ class Safety:
         check(message.count("nack") <= retries + ends_with_nack, "too-many-attempts", message)
         check(message.crashes <= retries + 2, "too-many-crashes", message)
         if message.kind == "rejected" and not self._features & {"hangs", "poison", *plan.FAULTS}:
-            check(not message.count("nack"), "rejected-message-retried", message)
+            excused = len(self.failed_by_worker.intersection(message.leases))
+            check(message.count("nack") <= excused, "rejected-message-retried", message)
         if is_dead and message.kind not in ("rejected", "expires"):
             check(message.count("nack", "reject", None) > retries, "too-few-attempts", message)
         if is_dead and message.kind == "good":
@@ -374,6 +382,8 @@ class Safety:
         if message.count("nack", None) >= plan.FAILURES_MAX and "erratic" not in features:
             return True
         last = next((receipt for receipt, verb in message.leases.items() if verb == "reject"), None)
+        if last in self.failed_by_worker:
+            return True  # `BrokenWorkers` has checked that the worker could have no proof
         if self.verdicts.get(last) == "unknown":
             return True  # its last job has failed, since its own request failed or its child process died
         # Even with a circuit breaker, an outage of the dependency may cost one retry.

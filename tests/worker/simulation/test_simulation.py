@@ -59,6 +59,9 @@ pytestmark = pytest.mark.slow
         "0 4 --features declared,max-leased,rate,delete,bulk,lossy",
         "0 4 --features executors,hangs,stalls,ordered,two-workers,capacity,cancel,slow,checkpoints",
         "0 2 --features executors,hangs,ordered,bulk,capacity,wait",
+        "0 3 --features broken-worker,two-workers,tasks,bad,flaky",
+        "0 3 --features broken-worker,two-workers,executors,hangs,stalls,ordered,capacity",
+        "0 3 --features broken-worker,two-workers,processes,kill,cancel,outage",
         "0 3 --features stalls,slow,checkpoints,silent-node,processes,capacity",
         *(pytest.param(f"{first} {first + 35}", marks=pytest.mark.extended) for first in range(20, 545, 35)),
         "0 5 --twice --features batch,chain,checkpoints,flaky,bad,kill,silent-node,processes,child-dies",
@@ -121,6 +124,21 @@ PLANTED_BUGS = {
         "stall-unnoticed",
         "0 4 --features stalls",
         "worker.calls.progress_timer.ProgressTimer.deadline = float('inf')",
+    ),
+    "a broken worker never stands back": (
+        "last-attempt-in-a-broken-worker",
+        "0 4 --features broken-worker,two-workers",
+        "worker.failures.streak.Streak.on_look = lambda *_: None",
+    ),
+    "standing back costs a retry": (
+        "blamed-without-failure",
+        "0 4 --features broken-worker,two-workers",
+        "client.consuming.delivery.Delivery.release = lambda self, **_: self.nack(reason='left')",
+    ),
+    "a removed job counts as a proof": (
+        "stands-back-without-proof",
+        "0 6 --features dependency,flaky,two-queues",
+        "worker.failures.streak._exceeds_losses = lambda gone, _: bool(gone)",
     ),
     "a lower capacity leaves the long polls open": (
         "leases-without-capacity",

@@ -8,6 +8,7 @@ from raftq import Batching
 from raftq.chaos.simulation.event_loop import Scheduler
 from tests.client.memory_node import MemoryNode
 from tests.worker.simulation import deployments, program, progress
+from tests.worker.simulation.broken_workers import BrokenWorkers
 from tests.worker.simulation.executors import Locks
 from tests.worker.simulation.faults import Fault
 from tests.worker.simulation.plan import FAULTS, RELEASES, Plan
@@ -21,7 +22,7 @@ class World:
     def __init__(self, seed, features, is_traced=False):
         self.scheduler, self.features, self.is_traced = Scheduler(seed), features, is_traced
         self.plan, self.safety = Plan(seed, features), Safety(self)
-        self.locks = Locks(self)
+        self.locks, self.broken_workers = Locks(self), BrokenWorkers(self)
         #: Rule -> its violation. The run ends at the first.
         self.violations = {}
         self._processes = []
@@ -113,6 +114,7 @@ class World:
             self._spawn("worker", program.work)
         for queue in self.plan.queues:
             asyncio.get_running_loop().create_task(progress.watch_starts(self, queue))
+            asyncio.get_running_loop().create_task(self.broken_workers.watch_proofs(queue))
             if queue.declared.get("strict_order"):
                 asyncio.get_running_loop().create_task(program.skip_failed_jobs(self, queue))
         if self.plan.deploys:
