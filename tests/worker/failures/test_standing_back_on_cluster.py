@@ -100,6 +100,5 @@ def test_a_broken_worker_is_named_before_and_after_a_failover(program: str, tmp_
 
         (tmp_path / "gate").unlink()
         wait_until(lambda: client.stats("default")["totals"]["acked"] == JOBS, WAIT_SECONDS, "all jobs succeed")
-        print(client.stats("default")["totals"], cause.text)
     assert "seems broken" in (tmp_path / "broken.log").read_text()
     assert "seems broken" not in (tmp_path / "healthy.log").read_text()

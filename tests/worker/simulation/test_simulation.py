@@ -135,6 +135,14 @@ PLANTED_BUGS = {
         "0 4 --features broken-worker,two-workers",
         "client.consuming.delivery.Delivery.release = lambda self, **_: self.nack(reason='left')",
     ),
+    "all workers stand back for good": (
+        "progress-time",
+        "0 1 --features broken-worker,two-workers,flaky",
+        (
+            "worker.failures.streak.Streak.stands_back = lambda *_: True\n"
+            "raftq.worker.failures.streak.Streak.admit = lambda *_, **__: 'release'"
+        ),
+    ),
     "a removed job counts as a proof": (
         "stands-back-without-proof",
         "0 6 --features dependency,flaky,two-queues",
