@@ -226,6 +226,18 @@ def test_old_nodes_make_the_worker_wait_until_an_operator_sets_the_limit(lacks_r
     virtual_time.run(run())
 
 
+@with_memory_node
+async def test_the_log_names_no_limit_that_strict_order_only_implies(client, caplog):
+    await client.queue("ledger").define()
+    obstacle = {"reason": "forbidden", "detail": "grant admin", "needs_person": True}
+    state = {"settings": {}, "missing": ["strict_order", "max_leased_per_group"], "obstacle": obstacle}
+
+    with patch.object(client, "_declare_settings", return_value=state):
+        await drain(Ledger(client, **STRICT).worker)
+
+    assert "strict_order: grant admin. By hand: raftq queues set ledger --strict-order yes\n" in caplog.text
+
+
 def test_a_node_that_cannot_store_the_declaration_still_gets_its_prepared_queue_drained():
     async def run():
         async with connected() as (client, node):

@@ -219,7 +219,8 @@ class DeclaredQueue:
 
         found = state["obstacle"] or {"reason": None, "detail": "the queue has just changed", "needs_person": False}
         suggests_command = found["reason"] in ("forbidden", "old_nodes")
-        return state["settings"], Obstacle(state["missing"], found["detail"], found["needs_person"], suggests_command)
+        missing = [name for name in state["missing"] if name in self._declared]  # strict_order implies a limit
+        return state["settings"], Obstacle(missing, found["detail"], found["needs_person"], suggests_command)
 
     async def _read_settings(self) -> Mapping[str, Any]:
         async with asyncio.timeout(REQUEST_SECONDS):
