@@ -43,7 +43,7 @@ def test_the_worker_gets_the_messages_of_the_program_of_curl_and_of_an_undone_pu
     up: Callable[..., Up], tmp_path: Path
 ) -> None:
     blocks = [block for block in of(ROOT / "README.md") if block.name not in NOT_RUN and block.language != "text"]
-    program, commands = [block.text for block in blocks]
+    program, commands, _declarations = [block.text for block in blocks]
     commands += f"{UNDO}raftq worker tasks:worker\n"
     running = up()
     running.wait_for(READY)

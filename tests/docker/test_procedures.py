@@ -54,7 +54,7 @@ def lose_volumes(shell: Shell, *nodes: str) -> None:
 def test_the_worker_of_the_readme_gets_the_first_message_of_its_docker_commands(shell: Shell) -> None:
     blocks = of(ROOT / "README.md")
     [commands] = (block.text for block in blocks if "docker compose" in block.text)
-    [program] = (block.text for block in blocks if block.language == "python")
+    program = next(block.text for block in blocks if block.language == "python")
     (shell.home / "tasks.py").write_text(program)
     shell.run(commands)
     printed = shell.run("cd && python tasks.py && raftq worker tasks:worker --until-empty")
