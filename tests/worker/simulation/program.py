@@ -90,7 +90,7 @@ def _body(queue, message):
     if message.release:
         body[message.release] = True
     if queue.has_untyped_argument:
-        body |= {"prices": [f"{message.number}.10"], "raftq-types": {"prices": {"0": "decimal"}}}
+        body |= {"prices": {"7": f"{message.number}.10"}, "raftq-types": {"prices": ["int", {"7": "decimal"}]}}
     return body
 
 
@@ -171,7 +171,7 @@ class Handler:
 
         async def task(number: int, intact: bool, prices=None) -> Any:
             if self._queue.has_untyped_argument:
-                self._world.check(prices == [Decimal(f"{number}.10")], "changed-body", prices)
+                self._world.check(prices == {7: Decimal(f"{number}.10")}, "changed-body", prices)
                 prices.clear()  # which no other attempt may notice
             return await one({"number": number, "intact": intact}, current_async_delivery())
 
