@@ -95,7 +95,7 @@ async def declare(ctx: RequestContext) -> Response:
     view = await linearizable_view(ctx)
     obstacle = _lack_of_means(ctx, view)
     if view.settings(command.queue) is None:
-        _track(ctx, command, view.unset_settings(command), obstacle, queue_exists=False)
+        _track(ctx, command, _missing_names(command, view.unset_settings(command)), obstacle, queue_exists=False)
     require_queue(view, command.queue)
     if obstacle is not None:
         return _respond(ctx, view, command, view.unset_settings(command), obstacle)
@@ -161,26 +161,32 @@ def _respond(
 ) -> Response:
     """`missing` has the stored names of the settings."""
     settings = describe_settings(ctx, view)
-    _track(ctx, command, missing, obstacle, queue_exists=True)
-
-    names = [setting_name(name) for name in missing]
+    names = _missing_names(command, missing)
+    _track(ctx, command, names, obstacle, queue_exists=True)
     return ctx.respond(DeclarationState(settings, names, obstacle if names else None))
+
+
+def _named_values(command: commands.DeclareSettings) -> dict[str, Value]:
+    """Return the declared values, without the limit that `strict_order` implies."""
+    return {name: value for name, value in command.values().items() if name != PER_GROUP or not command.strict_order}
+
+
+def _missing_names(command: commands.DeclareSettings, stored_names: Collection[str]) -> list[str]:
+    """A queue that lacks the implied limit also lacks `strict_order`, so omitting that limit hides no obstacle."""
+    return [setting_name(name) for name in stored_names if name in _named_values(command)]
 
 
 def _track(
     ctx: RequestContext,
     command: commands.DeclareSettings,
-    missing: Collection[str],
+    missing: list[str],
     obstacle: Obstacle | None,
     *,
     queue_exists: bool,
 ) -> None:
-    """Tell the diagnosis whether the worker waits. `missing` has the stored names of the settings."""
+    """Tell the diagnosis whether the worker waits."""
     tracker = ctx.shared.members.waiting_workers
-    values = command.values()
-    if command.strict_order:
-        del values[PER_GROUP]  # it is only implied
-    declared = as_settings(values)
+    declared = as_settings(_named_values(command))
 
     if obstacle is None or not missing:
         tracker.forget(command.queue, ctx.worker, declared)
@@ -190,7 +196,7 @@ def _track(
         queue=command.queue,
         worker=ctx.worker,
         declared=declared,
-        missing=[setting_name(name) for name in missing if name in values] or [PER_GROUP],
+        missing=missing,
         reason=obstacle.reason,
         detail=obstacle.detail,
         needs_person=obstacle.needs_person,

@@ -52,7 +52,7 @@ class QueueSettings(msgspec.Struct, array_like=True, forbid_unknown_fields=True,
     max_messages: int | None = None
     max_bytes: int | None = None
     #: Maximum number of leased messages for each group key, at least 1. None: groups are not limited. The limit can be
-    #: added or removed only while the queue is empty.
+    #: added while no message is leased, and removed only while the queue is empty.
     max_leased_per_group: int | None = None
 
     def failures_max(self) -> int | None:

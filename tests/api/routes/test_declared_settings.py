@@ -9,7 +9,7 @@ from tests.api.conftest import Client
 from tests.api.token_helpers import bearer
 
 QUEUE = "/v1/queues/jobs"
-STRICT = ["strict_order", "max_leased_per_group"]
+STRICT = ["strict_order"]
 
 
 async def declare(client: Client, headers: dict[str, str] | None = None, **settings: Any) -> Any:

@@ -346,3 +346,16 @@ def test_the_recorder_prefers_the_number_of_the_test(raftq_recorder):
     raftq_recorder.work(worker)
 
     assert sizes == [2, 2, 3, 1]
+
+
+def test_a_strict_worker_survives_a_wait_for_old_nodes_and_prints_the_command(caplog):
+    async def scenario():
+        async with connected(OLD_VERSION) as (client, _):
+            ledger = Ledger(client, **STRICT)
+            await ledger.send(1)
+            async with at_work(ledger.worker):
+                await asyncio.sleep(3)
+            assert ledger.posted == []
+
+    virtual_time.run(scenario())
+    assert "By hand: raftq queues set ledger --strict-order yes\n" in caplog.text
