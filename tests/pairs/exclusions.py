@@ -58,12 +58,11 @@ INEXPRESSIBLE = [
     "send=SQS|SNS, queue=SQS FIFO, group=none",
     "send=SQS, queue=SQS FIFO, option=delay",
     "send=SQS|SNS, body=largest, option=attributes",
-    # Only raftq's own workers have `retry_on` and `worker.schedule`, which takes a body and no options of a message.
+    # Only raftq's own workers have `retry_on` and `worker.schedule`, which takes only a body and a group.
     "failure=retry_on, handler=SQS consumer",
     "failure=retry_on, send=Celery task",
     "send=declared schedule, handler=SQS consumer",
     f"send=declared schedule, option={'|'.join(name for name in OPTION if name != 'none')}",
-    "send=declared schedule, group=two",
     "send=declared schedule, codec=sender only",
     # Only raftq's own workers name their release.
     "failure=another release|invalid body, handler=SQS consumer|Recorder",
@@ -85,6 +84,10 @@ INEXPRESSIBLE = [
     f"queue=strict, group=two, event=edit in place, failure={'|'.join(name for name in FAILURE if 'dead' not in name)}",
     # No worker can empty a stopped group.
     "queue=strict, group=two, failure=event hits dead letters, meanwhile=worker",
+    # Only the tasks and handlers of a `Worker` declare settings, and with a lock, each of their calls has a group.
+    "declared=*, handler=SQS consumer|plain take",
+    f"declared=*, {_TASKS}|Celery task",
+    "declared=lock, group=none",
     # A bulk handler has no `kind`.
     "handler=bulk, kinds=*",
     # An SQS consumer runs no tasks, and the attribute `kind` would be one too many for AWS.

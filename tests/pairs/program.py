@@ -214,6 +214,8 @@ LIFESPAN: dict[str, Any] = {"none": None, "plain": _plain_lifespan, "async": _as
 CHECKPOINT: dict[str, Any] = {"none": None, "one": _new_key, "large": _new_long_key}
 #: The worker's `keep_log`.
 LOG = {"none": False, "kept": True}
+#: The settings that the handler declares. Unless the row of the queue has them, its backlog gets them from the worker.
+DECLARED: dict[str, dict[str, Any]] = {"none": {}, "limit": {"max_leased": 2}, "lock": {"max_leased_per_group": 1}}
 
 
 def fingerprint(body: Any) -> str:
@@ -259,6 +261,11 @@ class Program:
         is_set_later = rows["meanwhile"] == "raised limit" or rows["event"] == "delete + restore"
         wants_none = rows["queue"] == "fair" or rows["failure"] == "invalid body"
         return None if wants_none and not has_tasks and not is_set_later else self.dead
+
+    @property
+    def declared(self) -> dict[str, Any]:
+        is_strict = self.rows["declared"] == "lock" and self.rows["queue"] == "strict"
+        return {"strict_order": True} if is_strict else DECLARED[self.rows["declared"]]
 
     @property
     def is_task(self) -> bool:
@@ -419,7 +426,7 @@ class Program:
         job.__annotations__["body"] = async_job.__annotations__["body"] = Any if self.is_untyped else self.body_type
         first.__annotations__["return"] = self.body_type
         options = {"dead_letter_queue": self.dead_letter_setting, "backoff_seconds": 0.01, "concurrency": 2}
-        options |= HANDLER[self.rows["handler"]]
+        options |= HANDLER[self.rows["handler"]] | self.declared
         if self.rows["failure"] == "retry_on":
             options["retry_on"] = ValueError
         if self.is_watched:

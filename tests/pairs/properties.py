@@ -203,7 +203,8 @@ def _check_cluster(scenario: Scenario) -> None:
     if "expires_seconds" in scenario.options(0):
         expect("messages that kept their expiry", scenario.expiring, len(scenario.sent))
     before, now = scenario.settings, scenario.root.queue_settings(scenario.queue)
-    changed = [name for name in before.keys() - {"pause"} if now[name] != before[name]]
+    adopted = {name for name, value in scenario.declared.items() if now[name] == value}
+    changed = [name for name in before.keys() - {"pause"} - adopted if now[name] != before[name]]
     expect("settings", {name: now[name] for name in changed}, {name: before[name] for name in changed})
     expect("messages left over", {name: depth for name, depth in scenario.contents().items() if depth}, {})
     if scenario.rows["failure"] != "none":

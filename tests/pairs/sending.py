@@ -228,7 +228,7 @@ def by_declared_schedule(scenario: Scenario, numbers: list[int]) -> None:
         body, job = (
             ({"body": scenario.body(n)}, scenario.job.task) if scenario.is_task else (scenario.body(n), scenario.job)
         )
-        declared.decorator(scenario.name, {"cron": "0 0 1 1 *"}, body, None, None)(job)
+        declared.decorator(scenario.name, {"cron": "0 0 1 1 *"}, body, None, scenario.options(n).get("group"))(job)
         asyncio.run(start(declared))
         scenario.receiver.run_schedule(scenario.name)
 

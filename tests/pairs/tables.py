@@ -9,7 +9,19 @@ from typing import TYPE_CHECKING, Any
 
 from tests.pairs.events import EVENT, FAILURE, MEANWHILE
 from tests.pairs.job_state import STATE
-from tests.pairs.program import ACCESS, BODY, CHECKPOINT, CODEC, HANDLER, KINDS, LIFESPAN, LOG, NEVER_SECONDS, SECRET
+from tests.pairs.program import (
+    ACCESS,
+    BODY,
+    CHECKPOINT,
+    CODEC,
+    DECLARED,
+    HANDLER,
+    KINDS,
+    LIFESPAN,
+    LOG,
+    NEVER_SECONDS,
+    SECRET,
+)
 from tests.pairs.sending import SEND
 
 if TYPE_CHECKING:
@@ -81,6 +93,7 @@ TABLES: dict[str, dict[str, Any]] = {
     "lifespan": LIFESPAN,
     "checkpoint": CHECKPOINT,
     "log": LOG,
+    "declared": DECLARED,
     "state": STATE,
 }
 PLAIN = {table: next(iter(rows)) for table, rows in TABLES.items()}
