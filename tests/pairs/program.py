@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from datetime import date, datetime
 from decimal import Decimal
 from enum import StrEnum
-from functools import cache
+from functools import cache, wraps
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple, TypedDict
 
@@ -200,6 +200,19 @@ def _new_long_key() -> str:
     return f"{uuid.uuid4()} {NOTES}"
 
 
+def _checkpoint_in_transaction(function: Callable[[], Any]) -> Any:
+    """The function writes, so its result counts only after the commit."""
+    from django.db import connection, transaction
+
+    @wraps(function)
+    def write() -> Any:
+        connection.cursor().execute("CREATE TEMP TABLE IF NOT EXISTS keys (key text)")
+        return function()
+
+    with transaction.atomic():
+        return checkpoint("key", write)
+
+
 def _plain_lifespan() -> Iterator[int]:
     yield os.getpid()
 
@@ -286,6 +299,11 @@ class Program:
 
     def key(self) -> Any:
         function = CHECKPOINT[self.rows["checkpoint"]]
+        has_django = self.rows["send"].startswith("Django task") or (
+            self.rows["send"] == "Django outbox" and self.rows["handler"] != "process"
+        )
+        if function and has_django:
+            return _checkpoint_in_transaction(function)
         return function and checkpoint("key", function)
 
     async def async_key(self) -> Any:

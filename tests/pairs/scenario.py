@@ -243,9 +243,24 @@ class Scenario(Program):
         self.run_worker(worker, queue)
 
     def _send_signals(self) -> None:
-        if self.rows["option"] == "signal":
-            for name in "s0", "s1":
+        if self.rows["option"] != "signal":
+            return
+
+        for name in "s0", "s1":
+            if self.rows["send"] == "Django outbox":
+                self._signal_in_transactions(name)
+            else:
                 self.receiver.signal(self.queue, name, [name, SECRET])
+
+    def _signal_in_transactions(self, name: str) -> None:
+        from django.db import transaction
+
+        if not Recorder.running:  # which records a signal at once
+            with transaction.atomic():
+                self.job.signal(name, "rolled back")
+                transaction.set_rollback(True)
+        with transaction.atomic():
+            self.job.signal(name, [name, SECRET])
 
     def _inspect_times(self) -> None:
         """Count the messages that still have their delay or expiry. End the delays, instead of waiting for them."""

@@ -18,6 +18,7 @@ class TaskAdapter:
         self.task = worker.task(name="job", **options)(chosen)
         self.enqueue_many = self.task.enqueue_many
         self.aenqueue_many = self.task.aenqueue_many
+        self.signal = self.task.signal
 
     def enqueue(self, body, **options):
         return self.task.using(**options).enqueue(body)
