@@ -305,8 +305,28 @@ def by_postgres_outbox(scenario: Scenario, numbers: list[int]) -> None:
         scenario.relay(url, lambda: _count_rows(connection))
 
 
+def _as_project_worker(scenario: Scenario) -> AbstractContextManager[Any]:
+    return mock.patch.multiple("raftq.django.project", has_worker=lambda: True, named_worker=lambda: scenario.worker)
+
+
+def _by_strict_django_calls(scenario: Scenario, numbers: list[int]) -> None:
+    """Only the first calls have a transaction, and no later call may overtake their rows."""
+    from django.db import connection, transaction
+
+    url = scenario.django_url
+    with _as_project_worker(scenario):
+        with transaction.atomic():
+            by_handler(scenario, numbers[:2])
+        by_handler(scenario, numbers[2:])
+    scenario.relay(url, lambda: _count_rows(connection))
+
+
 def by_django_outbox(scenario: Scenario, numbers: list[int]) -> None:
     from django.db import connection, transaction
+
+    if "strict_order" in scenario.declared:
+        _by_strict_django_calls(scenario, numbers)
+        return
 
     url = scenario.django_url
     option = scenario.rows["option"]
@@ -318,7 +338,7 @@ def by_django_outbox(scenario: Scenario, numbers: list[int]) -> None:
         with mock.patch.object(scenario.worker._client, "uses_outbox", False):
             by_handler(scenario, numbers[:at_once])
         _store_in_outbox(scenario, connection, numbers[at_once:explicit])
-        with mock.patch.multiple("raftq.django.project", has_worker=lambda: True, named_worker=lambda: scenario.worker):
+        with _as_project_worker(scenario):
             by_handler(scenario, numbers[explicit:])
     if not Recorder.running:
         scenario.run_task_worker(scenario.first_queue)  # its relay has the sender's namespace, and no codec
