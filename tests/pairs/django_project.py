@@ -40,6 +40,7 @@ def task_worker(program: Program) -> Any:
     from raftq.django.task_worker import TaskWorker
 
     worker = TaskWorker()
+    program.limit_capacity(worker)
     if program.rows["handler"] == "process":
         worker.processes, worker.place = 1, WorkerLocation("tests.pairs.handler_process", "worker")
     if program.rows["handler"] == "ack with lease":

@@ -22,6 +22,7 @@ from tests.pairs import waiting_poll
 from tests.pairs.broken_worker import prove_a_worker_broken
 from tests.pairs.program import NEVER_SECONDS, SECRET
 from tests.pairs.services import WAIT_SECONDS
+from tests.pairs.timeouts import stall_under_a_lock
 
 if TYPE_CHECKING:
     from tests.pairs.scenario import Scenario
@@ -494,6 +495,7 @@ FAILURE = {
     "pause": Steps(second=lambda scenario, _: scenario.work("pause")),
     "pause of a group": Steps(second=lambda scenario, _: scenario.work("pause group")),
     "release with a reason": Steps(second=interrupt_and_release),
+    "stalled thread": Steps(second=stall_under_a_lock),
     "lease compared with holds": Steps(second=compare_holds_with_lease),
     "lone attempt": Steps(second=run_alone_after_crash),
     "another release": Steps(second=leave_to_this_release),

@@ -79,6 +79,11 @@ INEXPRESSIBLE = [
     # Only a running worker of raftq cleans up after a job, and Django's tasks have no middleware.
     "state=*, handler=SQS consumer|plain take|Recorder",
     f"state=*, {_TASKS}|Celery task",
+    # Only a job in a thread of raftq's worker outlives a progress timeout, and only that worker has a capacity.
+    "failure=stalled thread, handler=async|process|bulk|Recorder|SQS consumer|plain take",
+    "failure=stalled thread, send=Celery task",
+    "capacity=*, handler=SQS consumer|plain take",
+    "capacity=*, send=Celery task",
     # A strict group has no delayed messages, and only its dead letters can be edited.
     "queue=strict, group=two, meanwhile=failed batch|rescheduled job",
     f"queue=strict, group=two, event=edit in place, failure={'|'.join(name for name in FAILURE if 'dead' not in name)}",

@@ -229,6 +229,8 @@ CHECKPOINT: dict[str, Any] = {"none": None, "one": _new_key, "large": _new_long_
 LOG = {"none": False, "kept": True}
 #: The settings that the handler declares. Unless the row of the queue has them, its backlog gets them from the worker.
 DECLARED: dict[str, dict[str, Any]] = {"none": {}, "limit": {"max_leased": 2}, "lock": {"max_leased_per_group": 1}}
+#: The worker's capacity function. It allows fewer jobs than most handlers' `concurrency`.
+CAPACITY = {"none": None, "one": lambda _queue, _running: 1}
 
 
 def fingerprint(body: Any) -> str:
@@ -256,6 +258,7 @@ class Program:
         self.worker.place = WorkerLocation("tests.pairs.handler_process", "worker")
         if rows["handler"] == "process":
             self.worker.max_jobs_per_process = 3  # so that most scenarios replace their process
+        self.limit_capacity(self.worker)
         self.state = STATE[rows["state"]]()
         self.state.install(self.worker)
         self._register_handlers()
@@ -288,6 +291,10 @@ class Program:
     def is_untyped(self) -> bool:
         """Whether `job` does not declare the type of its argument. A handler must, and so must a result's reader."""
         return self.rows["body"] == "untyped" and self.is_task and self.rows["send"] != "chain result"
+
+    def limit_capacity(self, worker: Worker) -> None:
+        if function := CAPACITY[self.rows["capacity"]]:
+            worker.capacity(function)
 
     def body(self, number: int) -> Any:
         room_for_the_call = 64 * self.is_task
@@ -363,6 +370,7 @@ class Program:
         lifespan = opens and self.worker.lifespan(opens)
 
         def attempt(body: Any, delivery: Delivery | SyncDelivery, key: Any) -> None:
+            delivery.heartbeat()
             assert lifespan is None or lifespan.value == os.getpid()
             if sink := own_sink():  # the scenarios run with logging disabled
                 sink.add(SECRET)
@@ -445,6 +453,8 @@ class Program:
         first.__annotations__["return"] = self.body_type
         options = {"dead_letter_queue": self.dead_letter_setting, "backoff_seconds": 0.01, "concurrency": 2}
         options |= HANDLER[self.rows["handler"]] | self.declared
+        if self.rows["handler"] in ("guarded", "process"):
+            options["progress_timeout_seconds"] = NEVER_SECONDS
         if self.rows["failure"] == "retry_on":
             options["retry_on"] = ValueError
         if self.is_watched:

@@ -12,6 +12,7 @@ from tests.pairs.job_state import STATE
 from tests.pairs.program import (
     ACCESS,
     BODY,
+    CAPACITY,
     CHECKPOINT,
     CODEC,
     DECLARED,
@@ -94,6 +95,7 @@ TABLES: dict[str, dict[str, Any]] = {
     "checkpoint": CHECKPOINT,
     "log": LOG,
     "declared": DECLARED,
+    "capacity": CAPACITY,
     "state": STATE,
 }
 PLAIN = {table: next(iter(rows)) for table, rows in TABLES.items()}
