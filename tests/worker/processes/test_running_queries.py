@@ -320,3 +320,20 @@ def test_a_cancelled_process_leaves_no_query_and_no_row_and_harms_no_other_job(u
             worker.terminate()
 
     assert set(marks(observer)) == {"beside", "later"}
+
+
+@pytest.mark.extended
+def test_a_stalled_process_leaves_no_query_that_could_commit_beside_its_retry(url, observer, raftq_server):
+    variables = {"RAFTQ_URL": raftq_server.url, "DATABASE_URL": url}
+    program, queue = cancelled_program.__name__, cancelled_program.QUEUE
+    command = [sys.executable, "-m", "raftq", "worker", f"{program}:worker"]
+
+    observer.execute("SELECT pg_advisory_lock(1)")
+    with Client(raftq_server.url) as client, subprocess.Popen(command, env=os.environ | variables) as worker:
+        try:
+            sent = client.queue(queue).enqueue({"mark": "stalled"}, attributes={"kind": f"{program}.stall"})
+            assert client.job(queue, sent.id, wait_seconds=100).state == "acked"
+            assert not observer.execute("SELECT FROM pg_stat_activity WHERE wait_event = 'advisory'").rowcount
+        finally:
+            observer.execute("SELECT pg_advisory_unlock_all()")
+            worker.terminate()

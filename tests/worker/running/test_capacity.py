@@ -16,7 +16,9 @@ from raftq import Delivery, NewMessage, Worker
 from raftq.testing import Recorder
 from raftq.worker.running.capacity import HANG_SECONDS, POLL_SECONDS, share_out
 from tests.support.waiting import until
+from tests.worker import virtual_time
 from tests.worker.failures.poison_helpers import crash
+from tests.worker.failures.standing_back_helpers import Fleet
 from tests.worker.helpers import QUEUE, at_work, enqueued
 from tests.worker.memory_worker import drain, with_memory_node
 from tests.worker.virtual_time import now
@@ -215,6 +217,32 @@ async def test_a_call_that_waits_for_its_ack_is_not_running(client, is_bulk, mon
     await enqueued(client, 1, 2)
     await drain(program.worker)
     assert (len(program.starts), len(program.asked) > 4, max(program.asked)) == (2, True, 0)
+
+
+@pytest.mark.slow
+def test_a_job_that_is_left_to_other_workers_is_not_running():
+    asked = []
+
+    class WithLicences(Fleet):
+        def _worker(self, client, number):
+            async def capacity(_queue, running):
+                asked.append((number, now(), running))
+                return running + 2
+
+            worker = super()._worker(client, number)
+            worker.capacity(capacity)
+            return worker
+
+    async def run():
+        async with WithLicences(count=2, concurrency=16) as fleet:
+            await fleet.send(range(400))
+            await virtual_time.until(fleet.standing_back)
+            began = now()
+            await asyncio.sleep(8)
+            assert fleet.standing_back() == [0]
+        assert {running for number, at, running in asked if number == 0 and at > began} == {0}
+
+    virtual_time.run(run())
 
 
 @with_memory_node

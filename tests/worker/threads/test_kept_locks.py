@@ -270,6 +270,24 @@ async def test_a_cancelled_job_keeps_its_lock_and_counts_no_failure(client, is_b
 
 @each_kind
 @with_memory_node
+async def test_a_capacity_of_0_drops_no_lock(client, is_bulk):
+    await client.define_queue(QUEUE, GROUP_LOCK)
+    await send(client, "ada")
+    first, second = Stubborn(client, {0: 100}, is_bulk), Stubborn(client, {}, is_bulk)
+
+    @first.worker.capacity
+    async def capacity(_queue, _running):
+        return now() < 20
+
+    async with at_work(first.worker):
+        await asyncio.sleep(25)
+        async with at_work(second.worker):
+            await asyncio.sleep(85)
+    assert second.starts(0) == [pytest.approx(100, abs=1)]
+
+
+@each_kind
+@with_memory_node
 async def test_an_operator_can_end_the_lock(client, is_bulk, caplog):
     await client.define_queue(QUEUE, GROUP_LOCK)
     first, _ = await send(client, "ada", "ada")
