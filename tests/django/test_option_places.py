@@ -10,7 +10,8 @@ from raftq.django.options import RaftqTask, get_task_options
 from raftq.worker.options import HandlerOptions
 from tests.worker.helpers import OPTION_VALUES
 
-OF_TASKS = {"retries", "backoff_seconds", "retry_on", "timeout_seconds", "circuit_breaker_seconds"}
+OF_BOTH = {"retries", "backoff_seconds", "retry_on", "timeout_seconds", "circuit_breaker_seconds"}
+OF_TASKS = {*OF_BOTH, "progress_timeout_seconds"}
 pytestmark = pytest.mark.parametrize("name", HandlerOptions._fields)
 
 
@@ -26,7 +27,7 @@ def test_a_task_has_an_option_or_refuses_it(name):
 
 def test_a_backend_has_an_option_or_refuses_it(name):
     settings = {"OPTIONS": {name: OPTION_VALUES[name]}}
-    if name in {*OF_TASKS, "result_seconds"}:
+    if name in {*OF_BOTH, "result_seconds"}:
         assert getattr(RaftqBackend("default", settings).settings.handler_options(), name) == OPTION_VALUES[name]
     else:
         with pytest.raises(ImproperlyConfigured, match=name):
