@@ -75,11 +75,12 @@ def test_trials_become_rare_but_never_stop() -> None:
             streak.on_failure(job_id, second, is_trial=True)
         else:
             streak.on_look({job_id: "acked"}, 0, 0, second)
-    assert trials == [0, 1, 3, 7, 15, 31, 61, 91, 121]
+    assert trials == [0, 1, 2, 4, 8, 16, 32, 62, 92, 122]
 
 
-def test_a_proof_is_reported_only_after_a_failed_trial() -> None:
+def test_a_worker_runs_its_jobs_and_reports_nothing_until_a_trial_has_failed() -> None:
     streak = proven()
+    assert [admit(streak, job_id, 0) for job_id in "abc"] == ["trial"] * 3
     streak.on_failure("began earlier", 0, is_trial=False)
     assert not streak.is_reported(0)
     streak.on_failure("trial", 0, is_trial=True)

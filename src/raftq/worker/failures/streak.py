@@ -5,8 +5,9 @@ outage, or like a run of poison messages. So it needs a *proof*: a job that has 
 worker, while no job of that handler has succeeded here. The worker that has succeeded last has no such proof, so one
 worker always remains.
 
-A worker that stands back releases the handler's jobs unstarted. It runs a *trial* now and then, and any job that has
-failed elsewhere since its release, because that job may need this worker. It runs no last attempt.
+A worker that stands back runs no last attempt, and each job that it runs is a *trial*. At the end of an outage, another
+worker may just have succeeded first, so all other jobs run until a trial has failed. Then the worker releases them
+unstarted, except for one now and then, and any that has failed elsewhere since its release, and may need this worker.
 
 A job whose timed-out thread keeps a lock cannot succeed elsewhere. So a worker with several such locks stands back on
 *probation*, in which the jobs that it releases can give the proof. It runs no trial, which could take another lock.
@@ -31,7 +32,7 @@ PROOF_SECONDS = 300.0
 #: A timeout that leaves the worker with this many locks begins a probation of this length.
 LOCKS_MIN = 5
 PROBATION_SECONDS = 5.0
-#: The interval between two trials doubles with each trial that fails, within these bounds.
+#: The interval between two trials doubles each time, within these bounds.
 TRIAL_SECONDS_MIN = 1.0
 TRIAL_SECONDS_MAX = 30.0
 
@@ -71,7 +72,6 @@ class Streak:
         return now < self._proven_until or now < self._probation_until
 
     def is_reported(self, now: float) -> bool:
-        """A proof alone is no reason for an alarm: after an outage, another worker may just have succeeded first."""
         return now < self._proven_until and (self._has_failed_trial or self._locks >= LOCKS_MIN)
 
     @property
@@ -94,7 +94,9 @@ class Streak:
         wants_trial = has_failed_elsewhere or now >= self._next_trial_at
         is_risky = is_last_attempt or self._locks >= LOCKS_MIN
         if wants_trial and not is_risky:
-            self._next_trial_at = now + self._trial_seconds
+            if self._has_failed_trial:
+                self._next_trial_at = now + self._trial_seconds
+                self._trial_seconds = min(2 * self._trial_seconds, TRIAL_SECONDS_MAX)
             self._forget(job_id)
             return "trial"
 
@@ -109,10 +111,7 @@ class Streak:
         self.failures += 1
         if len(self._first_ids) < JOBS_MIN:
             self._first_ids.add(job_id)
-
-        if is_trial:
-            self._has_failed_trial = True
-            self._trial_seconds = min(2 * self._trial_seconds, TRIAL_SECONDS_MAX)
+        self._has_failed_trial |= is_trial
 
     def on_lock(self, now: float) -> None:
         self._locks += 1
