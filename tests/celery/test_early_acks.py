@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 from billiard.einfo import ExceptionInfo
 from billiard.pool import CLOSE, ApplyResult
-from celery.concurrency import solo, thread
+from celery.concurrency import get_implementation, solo, thread
 from celery.concurrency.asynpool import AsynPool
 from celery.exceptions import Ignore, Reject, Retry, Terminated, WorkerLostError
 from celery.worker import WorkController, state
@@ -240,3 +240,24 @@ def test_hundreds_of_tasks_without_a_record_free_their_slots_without_recursion(s
         assert semaphore.value == 1
         finish_settlements(message)
         assert site.client.stats("celery")["ready"] == count
+
+
+def test_a_task_whose_time_limit_in_gevent_ends_before_its_record_is_released(site, task, monkeypatch):
+    gevent = pytest.importorskip("gevent")
+    monkeypatch.setattr("raftq.celery.channel.Channel.record_start", lambda *_: gevent.sleep(120))
+    pool = get_implementation("gevent")(1, app=task.app, timeout=0.01)
+    pool.start()
+    with next_request(task) as request:
+        request.execute_using_pool(pool).get()
+
+    assert (site.tasks(state="ready"), task.AsyncResult(request.id).state) == (["charge"], "PENDING")
+
+
+@pytest.mark.parametrize("flag", [True, 0])
+def test_a_task_whose_record_arrives_during_a_cold_shutdown_returns_unstarted(site, task, monkeypatch, flag):
+    monkeypatch.setattr("celery.worker.request.trace_task_ret", trace := Mock())
+    monkeypatch.setattr(state, "should_terminate", flag)
+    with next_request(task) as request:
+        request.execute_using_pool(solo.TaskPool())
+
+    assert (trace.called, site.tasks(state="ready")) == (False, ["charge"])

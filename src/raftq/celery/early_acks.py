@@ -78,14 +78,19 @@ class _StartGate:
 def _record_or_release(request: Any) -> bool:
     """Return whether the task may start. If not, or if gevent's time limit ends the wait, it is delivered again."""
     message = request.message
-    is_recorded = False
+    may_start = False
     try:
-        is_recorded = message.channel.record_start(message.delivery_tag)
+        may_start = message.channel.record_start(message.delivery_tag) and not _is_terminating()
     finally:
-        if not is_recorded:
+        if not may_start:
             state.task_ready(request)
             message.channel.release_unstarted(message.delivery_tag)
-    return is_recorded
+    return may_start
+
+
+def _is_terminating() -> bool:
+    """A cold shutdown has cancelled the running tasks, and would wait for one that starts later."""
+    return state.should_terminate is not None and state.should_terminate is not False  # it may be the exit code 0
 
 
 def _do_nothing(*_: Any) -> None:
