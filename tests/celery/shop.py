@@ -18,17 +18,24 @@ app = Celery("shop")
 app.conf.task_acks_late = app.conf.task_reject_on_worker_lost = "EARLY_ACKS" not in os.environ
 app.conf.broker_transport_options = {"lease_seconds": float(os.environ["LEASE_SECONDS"]), "timeout_seconds": 120}
 app.conf.broker_transport_options["reject_failures"] = "REJECT_FAILURES" in os.environ
+app.conf.task_annotations = {"limited": {"rate_limit": "4/s"}}
 app.conf.beat_schedule = {"tick": {"task": "job", "args": ["tick"], "schedule": 0.2}}
 
 
 @app.task(name="job", bind=True)
-def job(self, name, until=None, retries=0):
-    with Path("runs").open("a") as runs:
+def job(self, name, until=None, retries=0, seconds=0):
+    with Path(os.environ.get("RUNS", "runs")).open("a") as runs:
         runs.write(f"{name}\n")
+    time.sleep(seconds)
     while until and not Path(until).exists():
         time.sleep(0.02)
     if self.request.retries < retries:
         raise self.retry(countdown=0.01)
+
+
+@app.task(name="limited")
+def limited(name):
+    job(name)
 
 
 @app.task(name="end", bind=True, max_retries=1)

@@ -12,6 +12,7 @@ from raftq.bench.cluster import LOG_FILE, running_process
 from raftq.celery import declare
 from raftq.node.local.polling import wait_until
 from raftq.queues.features.single_starts import REASON
+from tests.celery.helpers import packed_call
 
 pytestmark = [pytest.mark.extended, pytest.mark.real_node]
 
@@ -89,22 +90,21 @@ def test_only_final_failures_become_dead_letters_and_each_has_its_reason(site, s
         assert how != "raises" or letter.dead_letter.traceback.startswith('File "shop.py"')
 
 
-def start_endless_task(site, start, pool):
-    """Return the worker, when the cluster knows that its task without `acks_late` has started."""
+def start_endless_task(site, start, folder, pool):
+    """Return the worker, when Celery's main process knows that its task without `acks_late` runs."""
 
-    def is_extended():
-        page = site.client.read("/v1/queues/celery/messages?state=leased", dict)
-        return any(message["deadline_ms"] - message["leased_at_ms"] > 900_005 for message in page["messages"])
+    def is_active():
+        return any((site.app().control.inspect(limit=1, timeout=5).active() or {}).values())
 
     site.app().send_task("job", ["endless", "never"])
     worker = start("--pool", pool, "--without-mingle", EARLY_ACKS="1")
-    wait_until(is_extended, 120, "the start is recorded")
+    wait_until(lambda: runs(folder) and (pool != "prefork" or is_active()), 120, "the task runs")
     return worker
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads", "solo", "gevent"])
-def test_the_running_task_of_a_killed_worker_becomes_a_dead_letter(site, start, pool):
-    os.killpg(start_endless_task(site, start, pool).pid, signal.SIGKILL)
+def test_the_running_task_of_a_killed_worker_becomes_a_dead_letter(site, start, tmp_path, pool):
+    os.killpg(start_endless_task(site, start, tmp_path, pool).pid, signal.SIGKILL)
     [task] = site.client.peek("celery", state="leased").messages
     site.client.end_leases("celery", ids=[task.id])
 
@@ -113,8 +113,8 @@ def test_the_running_task_of_a_killed_worker_becomes_a_dead_letter(site, start, 
 
 
 @pytest.mark.parametrize("pool", ["prefork", "solo", "gevent"])  # a thread cannot be interrupted
-def test_a_task_that_a_cold_shutdown_interrupts_becomes_a_dead_letter(site, start, pool):
-    start_endless_task(site, start, pool).send_signal(signal.SIGQUIT)
+def test_a_task_that_a_cold_shutdown_interrupts_becomes_a_dead_letter(site, start, tmp_path, pool):
+    start_endless_task(site, start, tmp_path, pool).send_signal(signal.SIGQUIT)
     wait_until(lambda: not site.tasks(), 120, "the task has left its queue")
 
     assert site.tasks("celery.dead") == ["job"]
@@ -136,6 +136,43 @@ def test_without_acks_late_only_a_task_that_has_not_reached_its_end_is_kept(site
 
     kept = {letter.body["headers"]["id"] for letter in site.client.peek("celery.dead").messages}
     assert kept == {"unknown", "broken"} | ({"exits"} & set(ends))
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads", "solo", "gevent"])
+def test_among_quick_tasks_revokes_rate_limits_and_results_work_and_leave_no_dead_letter(site, start, tmp_path, pool):
+    site.client.define_queue("celery.dead", {})
+    (tmp_path / "results").mkdir()
+    backend = f"file://{tmp_path}/results"
+    app = site.app(*CONTROL, result_backend=backend)
+    worker = start("--pool", pool, "--without-mingle", EARLY_ACKS="1", CELERY_RESULT_BACKEND=backend)
+    wait_until(lambda: app.control.revoke(["70", "90"], reply=True, limit=1, timeout=5), 120, "the worker responds")
+
+    site.client.enqueue("celery", [packed_call("job" if number % 25 else "limited", number) for number in range(150)])
+    wait_until(lambda: not site.tasks(), 120, "all tasks are settled")
+    worker.terminate()
+
+    assert (sorted(map(int, runs(tmp_path))), site.tasks("celery.dead")) == (sorted({*range(150)} - {70, 90}), [])
+    assert [app.AsyncResult(number).state for number in ("69", "70", "125")] == ["SUCCESS", "REVOKED", "SUCCESS"]
+
+
+def test_prefork_skips_hundreds_of_waiting_tasks_that_it_has_lost_and_then_runs_each_once(site, start, tmp_path):
+    def received_count():
+        return (tmp_path / LOG_FILE).read_text().count("] received")
+
+    site.app().send_task("job", ["long", "go"])
+    site.client.enqueue("celery", [packed_call("job", number) for number in range(450)])
+    worker = start("--without-mingle", "--prefetch-multiplier", "500", EARLY_ACKS="1")
+    wait_until(lambda: runs(tmp_path) and received_count() > 450, 120, "the tasks wait in the worker")
+
+    site.client.change_queue("celery", {"paused": True})
+    waiting = site.client.peek("celery", state="leased", limit=500).messages[1:]
+    site.client.end_leases("celery", ids=[task.id for task in waiting])
+    (tmp_path / "go").touch()
+    wait_until(lambda: not site.tasks(state="leased"), 120, "the long task has ended")
+
+    site.client.change_queue("celery", {"paused": False})
+    wait_until(lambda: worker.poll() is not None or not site.tasks(), 120, "all tasks are settled")
+    assert (worker.poll(), runs(tmp_path)) == (None, sorted(["long", *map(str, range(450))]))
 
 
 def test_a_restart_hides_no_task_and_repeats_none(site, start, tmp_path):
