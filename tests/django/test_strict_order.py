@@ -28,7 +28,7 @@ def shop_codec():
 
 
 @pytest.fixture
-def ledger(shop, client):
+def ledger(shop):
     second = Worker()
 
     @shop.worker.task(queue="ledger", strict_order=True, group_by="account")
@@ -45,12 +45,7 @@ def ledger(shop, client):
     @second.task(queue="audits", strict_order=True, group_by="account")
     def audit(account: str): ...
 
-    def run():
-        for queue in "ledger", "books":
-            client.define_queue(queue, {"strict_order": True}, if_missing=True)
-        return shop.run()
-
-    yield SimpleNamespace(**vars(shop) | {"run": run}, post=post, book=book, insert=insert, audit=audit)
+    yield SimpleNamespace(**vars(shop), post=post, book=book, insert=insert, audit=audit)
     asyncio.run(sync_to_async(connections.close_all)())
 
 
