@@ -90,7 +90,8 @@ def _is_stricter(value: Value, other: Value) -> bool:
     if len(value) == 1:
         return value < other
 
-    (count, window_ms), (other_count, other_window_ms) = value, other
+    count, window_ms = value
+    other_count, other_window_ms = other
     return (count * other_window_ms, count) < (other_count * window_ms, other_count)
 
 
