@@ -221,7 +221,7 @@ def as_settings(values: Mapping[str, Value]) -> dict[str, bool | int | float]:
 
 def describe_declarations(view: View, key: str, now_ms: int) -> dict[str, DeclaredValue]:
     """Return the declarations that bear on the queue's settings. A rate and its window have one state."""
-    described = {}
+    described: dict[str, DeclaredValue] = {}
     for name, declared in view.declarations(view.names(key)[-1], now_ms).items():
         state: DeclaredState
         if declared.actual == declared.value:
