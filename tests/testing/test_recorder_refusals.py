@@ -223,15 +223,30 @@ def test_calls_that_a_cluster_may_accept_cause_no_warning() -> None:
     assert recorder.refusals == []
 
 
-def test_a_late_part_and_a_late_group_limit_cause_warnings() -> None:
+def test_a_late_part_and_the_removal_of_a_backlogs_group_limit_cause_warnings() -> None:
     with Recorder() as recorder, Client(URL) as client:
         with client.batch("import") as batch:
             pass
         client.queue("jobs").enqueue(1, batch=batch)
         client.define_queue("jobs", {"max_leased_per_group": 1})
+        client.define_queue("jobs", {})
     part, limit = recorder.refusals
     assert "has ended" in part
-    assert "max_leased_per_group" in limit
+    assert "max_leased_per_group can be removed only" in limit
+
+
+def test_a_running_job_cannot_give_its_queue_a_group_limit() -> None:
+    worker = Worker(URL)
+    with Recorder() as recorder, Client(URL) as client:
+
+        @worker.handler("jobs")
+        def job() -> None:
+            client.define_queue("jobs", {"max_leased_per_group": 1})
+
+        job.enqueue()
+        recorder.work(worker)
+    [limit] = recorder.refusals
+    assert "only while no message is leased" in limit
 
 
 def test_only_a_client_without_a_namespace_sees_the_jobs_of_another(caplog: pytest.LogCaptureFixture) -> None:
