@@ -32,7 +32,7 @@ class Lookahead:
         self._client = client
         self._spawn = spawn
         #: The names of the tasks that have started without `acks_late`. A message does not show that option.
-        self._names: set[str] = set()
+        self._names: set[object] = set()
         self._start_times: deque[float] = deque()
         #: The durations of the last requests. The shorter one counts, so that a failover has no effect.
         self._request_seconds = deque([0.0], maxlen=2)
