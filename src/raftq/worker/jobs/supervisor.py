@@ -5,8 +5,8 @@ Single jobs and bulk calls have the same supervisor. `call_leases.py` has the di
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable
-from contextlib import closing
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import closing, suppress
 from typing import Any, Literal
 
 from raftq.client.consuming.delivery import Delivery
@@ -23,8 +23,10 @@ from raftq.worker.jobs.call_leases import CallLeases
 from raftq.worker.jobs.handler import Handler
 from raftq.worker.jobs.handler_context import HandlerContext
 from raftq.worker.threads.interrupted_calls import InterruptedCalls
-from raftq.worker.threads.kept_locks import settings_for_locks
 from raftq.worker.threads.thread_pool import CLEAN_UP_SECONDS, Outcome, cancel_and_wait, own_error, wait
+
+#: After a timeout, the last known settings decide about locks if the current ones take longer than this to read.
+SETTINGS_SECONDS = 1.0
 
 #: Why the wait for the call's task has ended.
 WaitEnd = Literal["done", "timed out", "lease lost", "shutdown"]
@@ -239,8 +241,19 @@ class CallSupervisor:
         deliveries = self._leases.deliveries
         for delivery in deliveries:
             delivery.revoke()  # the threads must not act on their messages while the settings are read
-        settings = await settings_for_locks(self._handler.settings, context.client, deliveries[0].queue)
+        settings = await self._settings_for_locks()
         self.is_abandoned = context.kept_locks.keep(self._work.name, deliveries, settings, still_runs)
+
+    async def _settings_for_locks(self) -> Mapping[str, Any]:
+        """Return the queue's settings. If they could never be read, any lease may be a lock.
+
+        The job still has its slot, which a cluster that is down must not take from the queues of another.
+        """
+        cache = self._handler.settings
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SETTINGS_SECONDS if cache.latest else None):
+                await cache.cached(self._context.client, self._leases.deliveries[0].queue)
+        return cache.latest or {"max_leased": 1}
 
     def _is_undone_by_shutdown(self, error: BaseException | None) -> bool:
         """Return whether the messages must be released. A list may need further calls, so it never goes on."""

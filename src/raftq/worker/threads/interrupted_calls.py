@@ -41,7 +41,7 @@ class InterruptedCalls:
         """Return a function that says whether any code of the job still runs."""
         first = self._deliveries[0]
         in_pool = [future for future, call in threads.running.items() if _job_of_call(call) is first]
-        others = [*self._executor_calls(), task]
+        others: list[Future[Any] | asyncio.Task[None]] = [*self._executor_calls(), task]
         return lambda: any(future in threads.running for future in in_pool) or not all(each.done() for each in others)
 
     def _executor_calls(self) -> list[Future[Any]]:

@@ -12,19 +12,15 @@ from contextlib import suppress
 from contextvars import Context
 from typing import Any
 
-from raftq.client.client import AsyncClient
 from raftq.client.consuming import leases
 from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.consuming.lease import Lease
 from raftq.client.log import Log
-from raftq.worker.failures.settings_cache import SettingsCache
 from raftq.worker.job_state import job_of
 
 #: The first and the longest interval between two checks of the threads.
 CHECK_SECONDS = 0.05
 CHECK_SECONDS_MAX = 0.5
-#: If the queue's current settings take longer than this to read, the last known settings decide.
-SETTINGS_SECONDS = 1.0
 
 _log = Log("raftq.worker")
 
@@ -94,17 +90,6 @@ async def wait_for_threads(delivery: Delivery) -> None:
     assert wait is not None
     await asyncio.wait([wait])  # unlike `await`, a cancellation leaves the wait to the call's other messages
     lease_of(delivery).unshield()
-
-
-async def settings_for_locks(cache: SettingsCache, client: AsyncClient, queue: str) -> Mapping[str, Any]:
-    """Return the queue's settings. If they could never be read, any lease may be a lock.
-
-    The job still has its slot, which a cluster that is down must not take from the queues of another.
-    """
-    with suppress(TimeoutError):
-        async with asyncio.timeout(SETTINGS_SECONDS if cache.latest else None):
-            await cache.cached(client, queue)
-    return cache.latest or {"max_leased": 1}
 
 
 def _holds_lock(delivery: Delivery, settings: Mapping[str, Any]) -> bool:
