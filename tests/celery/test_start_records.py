@@ -39,7 +39,7 @@ class Link:
             case "refused":
                 return Response(403, {"Content-Type": "text/html"}, b"Forbidden")
             case "delayed":
-                self.delayed.append(exchange)
+                self.delayed += [exchange] if reason else []
                 raise Lost("timeout")
             case "lost response":
                 await self.node.send(exchange)
@@ -50,8 +50,8 @@ class Link:
         return response
 
     async def deliver_delayed(self):
-        while self.delayed:
-            await self.node.send(self.delayed.pop())
+        delayed, self.delayed = self.delayed, []
+        return [await self.node.send(exchange) for exchange in delayed]
 
     async def close(self): ...
 

@@ -62,7 +62,8 @@ def main():
         for number in range(options.rounds):
             rates = {side: rate(*sides[side], seconds, options) for side in sorted(sides, reverse=number % 2 == 1)}
             ratios.append(rates["own"].per_second / rates["other"].per_second)
-            print(f"tasks of {seconds} s: {rates['own']} against {rates['other']}", flush=True)
+            texts = [f"{side} {each.per_second:.0f}/s, {each.cpu_ms:.2f} ms of CPU" for side, each in rates.items()]
+            print(f"tasks of {seconds} s: {'; '.join(sorted(texts))}", flush=True)
         print(f"tasks of {seconds} s: ratio {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})")
 
 
