@@ -8,6 +8,7 @@ import pytest
 
 from raftq import AsyncClient, Patience
 from raftq.celery.lookahead import UNUSED_SECONDS
+from raftq.client.connection.attempt_ids import ATTEMPT_HEADER
 from raftq.client.connection.http.transport import Lost, NotSent, Response
 from raftq.queues import versions
 from raftq.queues.features.single_starts import STARTED
@@ -50,8 +51,11 @@ class Link:
         return response
 
     async def deliver_delayed(self):
+        """A later write often revokes the attempts of a failed call, but the client does not promise that."""
         delayed, self.delayed = self.delayed, []
-        return [await self.node.send(exchange) for exchange in delayed]
+        for exchange in delayed:
+            headers = {name: value for name, value in exchange.headers.items() if name != ATTEMPT_HEADER}
+            await self.node.send(exchange._replace(headers=headers))
 
     async def close(self): ...
 
