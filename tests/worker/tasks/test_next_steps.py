@@ -2,9 +2,10 @@
 
 import asyncio
 from dataclasses import dataclass
-from datetime import date
+from datetime import UTC, date, time
 from decimal import Decimal
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
@@ -93,10 +94,48 @@ def _fresh_warnings(monkeypatch):
 
 @settings(max_examples=20, deadline=None)
 @given(st.fixed_dictionaries({}, optional=dict.fromkeys(FULL, st.sampled_from(["free", "Ada"]))), st.booleans())
-def test_a_partial_update_arrives_with_exactly_the_fields_that_were_set(fields, is_in_list):
+def test_a_partial_update_arrives_without_the_unset_fields_that_are_none(fields, is_in_list):
     patch = Patch(**fields)
     [got] = Chain([patch], list[Patch]).run()[0] if is_in_list else Chain(patch, Patch).run()
-    assert (got, got.model_dump(exclude_unset=True)) == (patch, fields)
+    assert (got, got.model_dump(exclude_unset=True)) == (patch, {"plan": "free"} | fields)
+
+
+class Team(pydantic.BaseModel):
+    members: list[Patch]
+    lead: Patch = Patch()
+    region: str = "eu"
+
+
+@with_memory_node
+async def test_a_result_has_its_defaults_at_every_depth_since_another_process_may_have_others(client, caplog):
+    chain = Chain(Team(members=[Patch(name="Ada")]), worker=Worker(client))
+    step = chain.step(Team, "later", queue="later").using(delay_seconds=3600)
+    await chain.give.using(then=step.with_result()).aenqueue()
+    await chain.worker.run(until_empty=True, queues=[chain.give.queue], signals=False)
+
+    [message] = [each async for each in client.find("later")]
+    assert message.body == {"members": [{"name": "Ada", "plan": "free"}], "lead": {"plan": "free"}, "region": "eu"}
+    assert "model_dump(exclude_unset=True)" in caplog.text
+
+
+@with_memory_node
+async def test_a_result_that_only_its_queue_keeps_has_every_value(client):
+    chain = Chain(Patch(name="Ada"), worker=Worker(client))
+    job = await chain.give.using(then=chain.step(Patch, "keeping", result_seconds=60).with_result()).aenqueue()
+    await drain(chain.worker)
+    assert (await client.job(chain.give.queue, job.id)).result == {"name": "Ada", "plan": "free"}
+
+
+@pytest.mark.parametrize("zone", [None, UTC])
+def test_a_time_without_a_named_zone_reaches_the_next_step(zone):
+    assert Chain(time(9, tzinfo=zone), time).run() == [time(9, tzinfo=zone)]
+
+
+def test_a_time_never_reaches_a_step_for_times_without_its_zone():
+    nine = time(9, tzinfo=ZoneInfo("Europe/Berlin"))
+    assert Chain(nine, time).run() == []
+    assert Chain({"at": [nine]}, dict[str, list[time]]).run() == []
+    assert Chain(nine, str).run() == ["09:00:00"]
 
 
 CLASSES = st.sampled_from([Approved, Declined, Refunded])
@@ -145,7 +184,7 @@ def test_a_later_step_of_a_chain_is_checked_too():
 
 
 def test_a_cured_result_gets_no_warning(caplog):
-    assert Chain(Patch(name="Ada"), Patch, Patch | None).run() == [Patch(name="Ada")] * 2
+    assert Chain(Patch(plan="pro"), Patch, Patch | None).run() == [Patch(plan="pro")] * 2
     assert not caplog.messages
 
 

@@ -80,6 +80,7 @@ def for_next_steps(name: str, result: HandedOver, steps: NextSteps | None, bytes
     if steps is not None and len(result.text) <= bytes_max:
         refuse_changes(result, steps)
         if (sparse := without_unset_fields(result, steps)) is not None:
+            advice.warn_of_unset_fields(name, result.value, lacks_nulls=True)
             return sparse
 
     advice.warn_of_unset_fields(name, result.value)

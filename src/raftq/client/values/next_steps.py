@@ -20,7 +20,7 @@ from raftq.client.values.writing import to_json
 def refuse_changes(result: HandedOver, steps: NextSteps) -> None:
     """Raises ValueWouldChange, and nothing else."""
     for parameter in steps.parameters:
-        if parameter.has_classes_of_program:
+        if parameter.has_classes_of_program or parameter.has_times:
             with OnlyRefusals():  # a step that the result does not fit waits for another release
                 _refuse_change(result, parameter)
 
@@ -30,7 +30,13 @@ def _refuse_change(result: HandedOver, parameter: ValueType) -> None:
     if result.may_have_models and (why := columns.defaulted_column(result.value, columns.unload_missing(received))):
         raise ValueWouldChange(why)
 
-    if parameter.is_unchanged(result.value, received):
+    if parameter.has_times:
+        from raftq.client.values.refusals import LOST_ZONE, loses_zone  # few programs need it
+
+        if loses_zone(result.value, received):
+            raise ValueWouldChange(LOST_ZONE)
+
+    if not parameter.has_classes_of_program or parameter.is_unchanged(result.value, received):
         return
     kind = parameter.kind
     if path := first_difference(kind, result.value, received) or _first_subclass(kind, result.value, received):
@@ -50,7 +56,10 @@ def _first_subclass(declared: Any, sent: Any, received: Any) -> str | None:
 
 
 def without_unset_fields(result: HandedOver, steps: NextSteps) -> HandedOver | None:
-    """Return the result without the unset fields of its models, or None unless each step restores them."""
+    """Return the result without the unset fields that are None, or None unless each step restores them.
+
+    Other defaults stay, since they may come from the environment or the time, and so differ in a step's process.
+    """
     may_restore = not steps.is_kept and all(parameter.has_models for parameter in steps.parameters)
     if not (result.may_have_models and may_restore):
         return None
@@ -59,7 +68,7 @@ def without_unset_fields(result: HandedOver, steps: NextSteps) -> HandedOver | N
         if columns.rows_in(result.value):  # a row's missing column counts as unloaded
             return None
 
-        first, *others = (parameter.write(result.value) for parameter in steps.parameters)
+        first, *others = (parameter.write(result.value, only_null=True) for parameter in steps.parameters)
         if all(other == first for other in others) and (text := to_json(first)) != result.text:
             return result._replace(text=text)
     return None
