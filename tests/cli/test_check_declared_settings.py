@@ -57,6 +57,7 @@ async def test_what_partitions_rule_out_is_an_error(client: AsyncClient, check: 
         ({"max_leased_per_group": 3}, {"strict_order": True}, "has set max_leased_per_group=3, so the worker would"),
         ({"delay_seconds": 5}, {"strict_order": True}, "has delay_seconds, so the worker would wait"),
         ({"max_leased_per_group": 1, "group_rate_limit": 1}, RATE, "has a window of 1 s, so the worker would wait"),
+        ({"strict_order": True}, {"max_leased_per_group": 4}, "strict_order keeps it at 1"),
         ({"max_leased": 9}, {"max_leased": 2}, "has set 9, which wins"),
         ({"max_leased_per_group": 9}, {"max_leased_per_group": 2}, "has set 9, which wins"),
         ({"rate_limit": 10}, RATE, "has set 10 in 1 s, which wins"),

@@ -203,6 +203,16 @@ async def test_until_empty_finishes_the_other_queues_and_then_fails_for_a_confli
     assert (len(ledger.mails), ledger.starts) == (1, [])
 
 
+def test_the_log_names_the_order_that_keeps_a_higher_limit_per_group_at_one(caplog):
+    async def run():
+        async with connected() as (client, _):
+            await client.define_queue("ledger", {"strict_order": True})
+            await drain(Ledger(client, max_leased_per_group=4, group_by="account").worker)
+
+    virtual_time.run(run())
+    assert "still has strict_order. To end that: raftq queues set ledger --strict-order no" in caplog.text
+
+
 @pytest.mark.parametrize("lacks_route", [False, True])
 def test_old_nodes_make_the_worker_wait_until_an_operator_sets_the_limit(lacks_route, caplog):
     async def run():

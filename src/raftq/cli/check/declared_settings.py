@@ -12,7 +12,7 @@ from raftq.cli.check.report import QueueReport
 from raftq.cli.check.sources import Sources
 from raftq.client.errors import Forbidden, NotFound
 from raftq.worker.declaring.bindings import QueueBinding
-from raftq.worker.declaring.declared_queue import command_to_set, missing_settings
+from raftq.worker.declaring.declared_queue import command_to_set, keeps_order, missing_settings
 from raftq.worker.failures.queue_setup import command_for
 from raftq.worker.worker import Worker
 
@@ -75,6 +75,10 @@ def _conflicts(
         if "delay_seconds" in of_operator:
             text = f"the code declares strict_order, but the queue has delay_seconds, {waits}"
             yield text, {"delay_seconds": "default"}
+
+    if keeps_order(declared, settings):
+        text = "the code declares a higher max_leased_per_group, but the queue's strict_order keeps it at 1"
+        yield f"{text}. To end that, 30 seconds after the deployment", {"strict_order": "no"}
 
     wins = "which wins. To follow the code"
     for name in _COUNTS:

@@ -53,6 +53,11 @@ def missing_settings(declared: Mapping[str, Any], settings: Mapping[str, Any]) -
     return [name for name in declared if name != "rate_seconds" and not settings.get(name)]
 
 
+def keeps_order(declared: Mapping[str, Any], settings: Mapping[str, Any]) -> bool:
+    """Return whether the queue's `strict_order` keeps its limit per group below the declared one."""
+    return bool(settings.get("strict_order")) and declared.get("max_leased_per_group", 1) > 1
+
+
 def command_to_set(client: AsyncClient, queue: str, declared: Mapping[str, Any], names: Iterable[str]) -> str:
     """Return the command with which an operator gives these settings their declared values."""
     flags = {name: "yes" if declared[name] is True else declared[name] for name in names}
@@ -253,10 +258,12 @@ class DeclaredQueue:
             _log.info("%s has the settings that the code declares, so its jobs run", self._queue)
 
         for name, (actual, declared) in differing_values(self._declared, settings).items():
-            _log.warning_once(
-                f"the {name} of {self._queue} is {actual}, and not the declared {declared}: an operator has set it, or "
-                "another worker has declared a stricter value"
-            )
+            cause = "an operator has set it, or another worker has declared a stricter value"
+            if name == "max_leased_per_group" and keeps_order(self._declared, settings):
+                command = command_for(self._client, self._queue, {"strict_order": "no"})
+                cause = f"the queue still has strict_order. To end that: {command}"
+            _log.warning_once(f"the {name} of {self._queue} is {actual}, and not the declared {declared}: {cause}")
+
         self._has_lost_settings.clear()
         self._ready.set()
 
