@@ -5,6 +5,7 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 from msgspec import Meta
+from msgspec.structs import replace
 
 from raftq.api.http import identifiers, problems, response_schemas
 from raftq.api.http.request_schemas import Schema, milliseconds
@@ -98,10 +99,10 @@ async def declare(ctx: RequestContext) -> Response:
         _track(ctx, command, _missing_names(command, view.unset_settings(command)), obstacle, queue_exists=False)
     require_queue(view, command.queue)
     if obstacle is not None:
+        view = await _protect(ctx, view, replace(command, only_protects=True))
         return _respond(ctx, view, command, view.unset_settings(command), obstacle)
 
-    notes, changes = view.plan_declaration(command, ctx.node.replica.wall_ms())
-    if not notes and not changes:
+    if not any(view.plan_declaration(command, ctx.node.replica.wall_ms())):
         return _respond(ctx, view, command)
 
     obstacle = await _propose(ctx, view, command)
@@ -132,10 +133,20 @@ def _lack_of_means(ctx: RequestContext, view: View) -> Obstacle | None:
     return _OLD_NODES if view.version < commands.DeclareSettings.since else None
 
 
+async def _protect(ctx: RequestContext, view: View, command: commands.DeclareSettings) -> View:
+    """Keep the settings that the queue has from being removed, and return a view that is valid afterwards."""
+    if view.version < command.since or not view.plan_declaration(command, ctx.node.replica.wall_ms()).needs:
+        return view
+
+    await _propose(ctx, view, command)
+    return await linearizable_view(ctx)
+
+
 async def _propose(ctx: RequestContext, view: View, command: commands.DeclareSettings) -> Obstacle | None:
     """Declare the settings, and return why that was refused, or None."""
     previous = require_queue(view, command.queue)
-    if previous.leased and PER_GROUP in view.unset_settings(command):
+    needs_adoption = PER_GROUP in view.unset_settings(command) and not command.only_protects
+    if previous.leased and needs_adoption:
         return _LEASED  # each waiting worker asks once a second, so spare the log the refusal
 
     try:
@@ -148,7 +159,8 @@ async def _propose(ctx: RequestContext, view: View, command: commands.DeclareSet
         raise
 
     assert reply.settings is not None, reply
-    ctx.activity = settings_activity(previous, reply.settings, reply.options, created=False)
+    if not command.only_protects:
+        ctx.activity = settings_activity(previous, reply.settings, reply.options, created=False)
     return None
 
 

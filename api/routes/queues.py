@@ -49,7 +49,7 @@ async def define(ctx: RequestContext) -> Response:
     if_missing = if_missing or not ctx.body
     settings, _ = _settings(ctx, payload)
     if not if_missing:
-        _keep_declared_switches(ctx, payload)
+        _keep_declared(ctx, payload)
 
     # Names of the settings to change if the queue already exists. None means all.
     only: list[str] | None = [] if if_missing else None
@@ -68,13 +68,23 @@ async def define(ctx: RequestContext) -> Response:
         raise
 
 
-def _keep_declared_switches(ctx: RequestContext, payload: QueueRequest) -> None:
-    """Raises Problem 409 if the request switches off what a running worker declares."""
-    declared = ctx.node.replica.stale().declarations(ctx.queue, ctx.node.replica.wall_ms())
-    for name in ("strict_order", "fair"):
-        if getattr(payload, name) is False and name in declared and declared[name].holds:
+def _keep_declared(ctx: RequestContext, payload: QueueRequest) -> None:
+    """Raises Problem 409 if the request switches off or removes what a running worker needs.
+
+    A removed number can return to a declared one. The state machine does that, and also keeps an omitted setting.
+    """
+    view = ctx.node.replica.stale()
+    now_ms = ctx.node.replica.wall_ms()
+    declared = [name for name, each in view.declarations(ctx.queue, now_ms).items() if each.holds]
+
+    for name in [*declared, *view.needed_settings(ctx.queue, now_ms)]:
+        setting = OPTIONS[name].setting if name in OPTIONS else name
+        given = getattr(payload, setting)
+        if given is False or (given is None and name not in declared):
             advice = "Remove it there, deploy, and wait 30 seconds"
-            detail = f"{name}: the code of a running worker declares it. {advice}. Nothing was changed."
+            if setting not in ("strict_order", "fair"):
+                advice = "The cluster lacks its value, as when its token lacks admin: give a number"
+            detail = f"{setting}: the code of a running worker declares it. {advice}. Nothing was changed."
             raise problems.Problem("conflict", detail, reason="declared")
 
 
@@ -202,7 +212,7 @@ async def change(ctx: RequestContext) -> Response:
     """PATCH /v1/queues/{queue}: Change the given settings, and keep the others."""
     payload = await ctx.decode(request_schemas.QUEUE)
     settings, only = _settings(ctx, payload)
-    _keep_declared_switches(ctx, payload)
+    _keep_declared(ctx, payload)
 
     command = commands.DefineQueue(ctx.queue, settings, False, only, _partitions(ctx.queue, payload))
     return await _define(ctx, _with_options(ctx, command, _options(payload)))

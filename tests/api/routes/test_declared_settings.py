@@ -36,7 +36,7 @@ async def test_a_declaration_creates_no_queue(client: Client) -> None:
     assert (await client("POST", f"{QUEUE}/declaration", {"fair": True})).status == 404
 
 
-async def test_the_log_gets_one_renewal_in_ten_seconds_however_many_workers_ask(client: Client) -> None:
+async def test_the_log_gets_one_renewal_of_each_release_in_ten_seconds(client: Client) -> None:
     await client("PUT", QUEUE)
     await declare(client, max_leased=3)
     before = client.replica.index
@@ -45,7 +45,7 @@ async def test_the_log_gets_one_renewal_in_ten_seconds_however_many_workers_ask(
         client.replica.clock_ms += 1_000
         await declare(client, max_leased=3)
         await declare(client, max_leased=4)
-    assert client.replica.index - before == 3
+    assert client.replica.index - before == 3 + 3
 
 
 async def test_a_worker_waits_for_running_jobs_without_writing_to_the_log(client: Client) -> None:
@@ -68,6 +68,19 @@ async def test_a_worker_without_admin_changes_nothing_and_accepts_an_operators_n
     assert obstacle_of(await declare(client, token, max_leased=3, rate_limit=5)) == (["rate_limit"], "forbidden", True)
     state = await declare(client, token, max_leased=3)
     assert (state["missing"], state["obstacle"], state["settings"]["max_leased"]) == ([], None, 50)
+
+
+@pytest.mark.parametrize("removal", [{"rate_limit": None}, {"strict_order": False}, {"strict_order": None}])
+async def test_what_a_worker_without_admin_needs_cannot_be_removed(client: Client, removal: dict[str, Any]) -> None:
+    await client("PUT", QUEUE, {"rate_limit": 50, "strict_order": True})
+    client.node.tokens_required = True
+    operator = bearer(client, "admin:jobs")
+    await declare(client, bearer(client, "consume:jobs"), rate_limit=5, strict_order=True)
+
+    refusal = await client("PATCH", QUEUE, removal, headers=operator)
+    assert (refusal.status, refusal.json["reason"]) == (409, "declared")
+    assert (await client("PUT", QUEUE, {"max_messages": 9}, headers=operator)).json["rate_limit"] == 50
+    assert (await client("PATCH", QUEUE, {"rate_limit": 70}, headers=operator)).json["rate_limit"] == 70
 
 
 @pytest.mark.machine_version(versions.DECLARED_SETTINGS - 1)

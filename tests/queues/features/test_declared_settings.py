@@ -54,6 +54,28 @@ def test_of_two_releases_the_stricter_wins_while_it_runs_and_nothing_flaps(drive
     assert set(limits[stricter_ends + 35 :]) == {20}
 
 
+def test_a_setting_cannot_be_removed_between_the_end_of_a_stricter_release_and_the_next_renewal(driver: Driver) -> None:
+    declare(driver, rate=1, max_leased_per_group=1)
+    wait(driver, HOLDS_MS - 1)
+    declare(driver, rate=2, max_leased_per_group=2)
+    wait(driver, 1)
+
+    defined = define(driver)
+    assert (defined.options["rate"], defined.settings.max_leased_per_group) == (1, 1)
+    declared = declare(driver, rate=2, max_leased_per_group=2)
+    assert (declared.options["rate"], declared.settings.max_leased_per_group) == (2, 2)
+
+
+def test_a_worker_without_admin_protects_the_operators_values_while_it_runs(driver: Driver) -> None:
+    define(driver, rate=7, rate_ms=60_000)
+    assert declare(driver, rate=2, max_leased=3, only_protects=True).options == {"rate": 7, "rate_ms": 60_000}
+    assert define(driver).options == {"rate": 7, "rate_ms": 60_000}
+    assert define(driver, rate=9).options == {"rate": 9}
+
+    wait(driver, HOLDS_MS)
+    assert define(driver).options == {}
+
+
 def test_no_declaration_ends_while_the_cluster_has_no_leader(driver: Driver) -> None:
     declare(driver, max_leased=5)
     driver.wall_ms += 10 * HOLDS_MS

@@ -78,6 +78,7 @@ def _declaration(random: Random, name: str) -> c.DeclareSettings:
         max_leased_per_group=random.choice([0, 1, 2]),
         rate=random.choice([0, 0, 3, 6]),
         rate_ms=random.choice([1_000, 2_000]),
+        only_protects=random.random() < 0.3,
     )
 
 

@@ -162,9 +162,8 @@ def raise_limits(load: Workload, kind: Any) -> Any:
 @generates(c.DeclareSettings, weight=6)
 def declare_settings(load: Workload, kind: Any) -> Any:
     flags = load.pick(False, False, True), load.pick(False, False, True)
-    return kind(
-        any_queue(load), *flags, load.pick(0, 0, 5), load.pick(0, 1, 2), load.pick(0, 0, 3), load.pick(100, 1_000)
-    )
+    limits = load.pick(0, 0, 5), load.pick(0, 1, 2), load.pick(0, 0, 3), load.pick(100, 1_000)
+    return kind(any_queue(load), *flags, *limits, only_protects=load.pick(False, False, True))
 
 
 @generates(c.LeaseUnfit, weight=6)

@@ -399,6 +399,7 @@ class Story:
         await self._do(commands.DeclareSettings("default/declared-order", strict_order=True, fair=True))
         limits = {"max_leased": 5, "max_leased_per_group": 2, "rate": 100, "rate_ms": 65_000}
         await self._do(commands.DeclareSettings("default/declared-limits", **limits))
+        await self._do(commands.DeclareSettings("default/declared-limits", max_leased=9, only_protects=True))
 
     async def _retried_deletions(self) -> None:
         """Cached replies that have outlived their queue, topic, subscription and schedule."""

@@ -13,6 +13,7 @@ from raftq.queues.replies import Refused, Reply
 from raftq.replication.state_machine import Meta
 
 _PREFIX: Final = "raftq.worker.declared."
+_NEEDED: Final = "raftq.worker.needed."
 _PER_GROUP: Final = "max_leased_per_group"
 _HOLDS_MS: Final = 30_000
 _RENEWAL_MS: Final = 10_000
@@ -38,15 +39,20 @@ def declare(model: ModelState, meta: Meta, command: DeclareSettings) -> Reply:
         "rate": ([command.rate, command.rate_ms], [queue.options.get("rate"), window_ms]),
         _PER_GROUP: ([limit], [queue.settings.max_leased_per_group]),
     }
-    if "strict_order" in queue.options and limit != 1:
-        del wanted_and_actual[_PER_GROUP]
 
     notes = {}
     changes: dict[str, int | None] = {}
     for name, (wanted, actual) in wanted_and_actual.items():
         held = _declared(model, key, name, _HOLDS_MS)
         is_set = actual[0] is not None
-        if not wanted[0] or (is_set and held is not None and _looseness(held) < _looseness(wanted)):
+        if not wanted[0] or (command.only_protects and not is_set):
+            continue
+
+        is_outdone = is_set and held is not None and _looseness(held) < _looseness(wanted)
+        is_against_order = name == _PER_GROUP and limit != 1 and "strict_order" in queue.options
+        if command.only_protects or is_outdone or is_against_order:
+            if not _is_needed(model, key, name, _RENEWAL_MS):
+                notes[_NEEDED + name] = str(meta.lease_ms)
             continue
 
         if _declared(model, key, name, _RENEWAL_MS) != wanted:
@@ -66,8 +72,8 @@ def declare(model: ModelState, meta: Meta, command: DeclareSettings) -> Reply:
 
 
 def held_group_limit(model: ModelState, key: str) -> int | None:
-    """Return the limit per group that a running worker declares."""
-    held = _declared(model, key, _PER_GROUP, _HOLDS_MS)
+    """Return the limit per group that the queue keeps for a running worker."""
+    held = _kept(model, key, _PER_GROUP)
     return None if held is None else held[0]
 
 
@@ -77,10 +83,10 @@ def with_held_options(
     """Add the declared options that the command would remove. Return None if that changes the groups' rate limit."""
     result = dict(options)
     for name in "fair", "strict_order", "max_leased":
-        if held := _declared(model, command.queue, name, _HOLDS_MS):
+        if held := _kept(model, command.queue, name):
             result.setdefault(name, held[0])
 
-    if held := _declared(model, command.queue, "rate", _HOLDS_MS):
+    if held := _kept(model, command.queue, "rate"):
         count, window_ms = held
         is_operators_window = command.options.get("rate_ms") is not None or {"rate", "rate_ms"} <= options.keys()
         if result.setdefault("rate", count) == count and not is_operators_window:
@@ -89,6 +95,22 @@ def with_held_options(
     if "group_rate" in options and result.get("rate_ms", _WINDOW_MS) != options.get("rate_ms", _WINDOW_MS):
         return None
     return dict(sorted(result.items()))
+
+
+def _kept(model: ModelState, key: str, name: str) -> list[int] | None:
+    """Return the value that a setting gets if a definition removes it."""
+    if (held := _declared(model, key, name, _HOLDS_MS)) or not _is_needed(model, key, name, _HOLDS_MS):
+        return held
+
+    queue = model.queues[model.partitioned[key].keys[0] if key in model.partitioned else key]
+    if name == "rate":
+        return [queue.options["rate"], queue.options.get("rate_ms", _WINDOW_MS)]
+    return [queue.settings.max_leased_per_group or 0] if name == _PER_GROUP else [queue.options[name]]
+
+
+def _is_needed(model: ModelState, key: str, name: str, age_ms_max: int) -> bool:
+    note = model.metadata.get(key, {}).get(_NEEDED + name)
+    return note is not None and model.lease_ms - int(note) < age_ms_max
 
 
 def _declared(model: ModelState, key: str, name: str, age_ms_max: int | None) -> list[int] | None:

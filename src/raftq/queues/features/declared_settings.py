@@ -41,6 +41,8 @@ class DeclareSettings(QueueCommand, tag=244):
     max_leased_per_group: int = 0
     rate: int = 0
     rate_ms: int = RATE_MS
+    #: For a worker without `admin`: change nothing, and only keep the settings from being removed.
+    only_protects: bool = False
 
     def values(self) -> dict[str, Value]:
         """Return the declared values by the stored name of their setting."""
@@ -61,6 +63,8 @@ class Plan(NamedTuple):
     notes: dict[str, Value]
     #: The settings that it changes.
     changes: dict[str, Value]
+    #: The settings that it only protects.
+    needs: list[str]
 
 
 class DeclaredSetting(NamedTuple):
@@ -78,10 +82,12 @@ class DeclaredSettings(Feature):
     @override
     def before_define(self, queue: QueueRecord, settings: QueueSettings, command: SettingsCommand) -> QueueSettings:
         """Let a removed limit fall back to the declared one. `define_with_options` does the same for the options."""
-        if settings.max_leased_per_group is not None:
+        limit = queue.settings.max_leased_per_group
+        if limit is None or settings.max_leased_per_group is not None:
             return settings
 
-        declared = declarations.holding(self._state, self._state.whole_queue_key(queue.key)).get(PER_GROUP)
+        key = self._state.whole_queue_key(queue.key)
+        declared = declarations.fallbacks(self._state, key, {PER_GROUP: (limit,)}).get(PER_GROUP)
         return settings if declared is None else replace(settings, max_leased_per_group=declared[0])
 
 
@@ -96,11 +102,7 @@ def _is_stricter(value: Value, other: Value) -> bool:
 
 
 def _actual_values(state: State, key: str) -> dict[str, Value]:
-    options = state.component(QueueOptions).get(key)
-    values: dict[str, Value] = {name: (value,) for name, value in options.items()}
-    if "rate" in options:
-        values["rate"] = (options["rate"], options.get("rate_ms", RATE_MS))
-
+    values = declarations.as_values(state.component(QueueOptions).get(key))
     queue = state.queues.peek(state.first_queue_key(key))
     if queue is not None and queue.settings.max_leased_per_group is not None:
         values[PER_GROUP] = (queue.settings.max_leased_per_group,)
@@ -110,13 +112,16 @@ def _actual_values(state: State, key: str) -> dict[str, Value]:
 def _plan(state: State, command: DeclareSettings, lease_ms: int) -> Plan:
     actual = _actual_values(state, command.queue)
     earlier = declarations.read(state, command.queue)
-    plan = Plan({}, {})
+    recently_needed = declarations.needed(state, command.queue, lease_ms, RENEWAL_MS)
+    plan = Plan({}, {}, [])
 
     for name, value in command.values().items():
         old = earlier.get(name)
         yields_to_worker = old is not None and old.holds(lease_ms) and _is_stricter(old.value, value)
         yields_to_order = name == PER_GROUP and value != (1,) and "strict_order" in actual
-        if name in actual and (yields_to_worker or yields_to_order):
+        if command.only_protects or (name in actual and (yields_to_worker or yields_to_order)):
+            if name in actual and name not in recently_needed:
+                plan.needs.append(name)
             continue
 
         is_fresh = old is not None and old.value == value and old.is_younger_than(RENEWAL_MS, lease_ms)
@@ -140,7 +145,7 @@ def declare_settings(
     if state.whole_queue_key(key) != key:
         return Refused("partition", "the queue is a partition: change the queue that has all partitions"), []
 
-    notes, changes = _plan(state, command, meta.lease_ms)
+    notes, changes, needs = _plan(state, command, meta.lease_ms)
     options = declarations.as_options(changes)
     if refusal := window_conflict(state.component(QueueOptions).get(key), options):
         return refusal, []
@@ -151,8 +156,8 @@ def declare_settings(
         definition = replace(definition, settings=settings, only=[PER_GROUP])
 
     reply, effects = define_with_options(state, meta, definition)
-    if notes and not isinstance(reply, Refused):
-        declarations.store(state, key, notes, meta.lease_ms)
+    if (notes or needs) and not isinstance(reply, Refused):
+        declarations.store(state, key, notes, needs, meta.lease_ms)
     return reply, effects
 
 
@@ -169,6 +174,10 @@ class DeclarationReads(Reads):
             name: DeclaredSetting(each.value, actual.get(name), each.holds(lease_ms))
             for name, each in declarations.read(self._state, key).items()
         }
+
+    def needed_settings(self, key: str, now_ms: int) -> list[str]:
+        """Return the stored names of the settings that a running worker needs, but whose value it has not stored."""
+        return declarations.needed(self._state, key, self._lease_ms_at(now_ms))
 
     def plan_declaration(self, command: DeclareSettings, now_ms: int) -> Plan:
         return _plan(self._state, command, self._lease_ms_at(now_ms))

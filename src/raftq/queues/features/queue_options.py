@@ -32,7 +32,7 @@ from raftq.replication.state_machine import Meta
 #: Table: queue key -> the queue's options by name, see `OPTIONS`.
 OPTIONS_TABLE = table(b"O")
 
-RATE_MS = 1000
+RATE_MS = declarations.RATE_MS
 
 
 class QueueOption(NamedTuple):
@@ -226,7 +226,8 @@ def define_with_options(
     table = state.component(QueueOptions)
     keeps = command.create and command.only is not None and exists(state, key)
     options = apply_changes(dict(table.get(key)), {} if keeps else command.options)
-    fallbacks = declarations.fallback_options(state, key, options, command.options)
+    declared = declarations.fallbacks(state, key, declarations.as_values(table.get(key)))
+    fallbacks = declarations.fallback_options(declarations.as_options(declared), options, command.options)
     if refusal := window_conflict(options, fallbacks):
         return refusal, []
 
