@@ -32,8 +32,10 @@ def find(view: View, waits: Sequence[Wait], now_ms: int) -> Finding:
 
     if info is None:
         backlog = "The queue does not exist yet"
+    elif info.ready:
+        backlog = format_waiting(info.ready)
     else:
-        backlog = format_waiting(info.ready) if info.ready else "No message waits"
+        backlog = "No message is ready" if info.delayed else "No message waits"
 
     return make_finding(
         "waiting-worker",
@@ -119,9 +121,13 @@ def _conflicting_settings(wait: Wait, info: QueueInfo) -> dict[str, bool | int |
 
 
 def _side_effect(changes: Settings, info: QueueInfo) -> str:
-    if "rate_seconds" not in changes:
-        return ""
-    return f" The new window also applies to the `group_rate_limit` of {info.options['group_rate']:,}, so adjust that."
+    text = ""
+    if "delay_seconds" in changes:
+        text += " First stop the producers until no message is delayed, since new messages would overtake those."
+    if "rate_seconds" in changes:
+        limit = info.options["group_rate"]
+        text += f" The new window also applies to the `group_rate_limit` of {limit:,}, so adjust that."
+    return text
 
 
 def _flags(settings: Settings) -> str:

@@ -298,7 +298,10 @@ class Program:
 
     def body(self, number: int) -> Any:
         room_for_the_call = 64 * self.is_task
-        return BODY[self.rows["body"]].build(number, self.body_bytes - room_for_the_call)
+        body = BODY[self.rows["body"]].build(number, self.body_bytes - room_for_the_call)
+        if self.rows["body"] == "untyped" and self.rows["send"] == "Celery task":
+            body["seats"] = {}  # Celery's own serializer turns integer keys into text
+        return body
 
     def set_mode(self, mode: str) -> None:
         """Make `job` succeed, hang, reject all, or `fail`, `pause`, `pause group` or `release` each first attempt."""

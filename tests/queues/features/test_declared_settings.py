@@ -141,6 +141,15 @@ def test_a_declared_rate_never_changes_the_window_of_the_groups(driver: Driver) 
     assert define(driver, 1, group_rate=3) == Refused("invalid", SHARED_WINDOW)
 
 
+def test_a_looser_rate_with_another_window_than_the_groups_leaves_the_stricter_rate(driver: Driver) -> None:
+    define(driver, 1, group_rate=3)
+    declare(driver, rate=5)
+    wait(driver, HOLDS_MS)
+
+    assert declare(driver, rate=600, rate_ms=60_000).options == {"group_rate": 3, "rate": 5, "rate_ms": 1_000}
+    assert declare(driver, rate=60, rate_ms=60_000) == Refused("invalid", SHARED_WINDOW)
+
+
 def test_a_definition_keeps_the_declared_limit_of_busy_partitions(driver: Driver) -> None:
     driver.do(c.DeleteQueue(QUEUE))
     driver.do(c.DefineQueue(QUEUE, c.QueueSettings(), partitions=2))

@@ -50,7 +50,9 @@ def declare(model: ModelState, meta: Meta, command: DeclareSettings) -> Reply:
 
         is_outdone = is_set and held is not None and _looseness(held) < _looseness(wanted)
         is_against_order = name == _PER_GROUP and limit != 1 and "strict_order" in queue.options
-        if command.only_protects or is_outdone or is_against_order:
+        moves_window = name == "rate" and is_set and "group_rate" in queue.options and command.rate_ms != window_ms
+        is_against_window = moves_window and _looseness([queue.options["rate"], window_ms]) < _looseness(wanted)
+        if command.only_protects or is_outdone or is_against_order or is_against_window:
             if not _is_needed(model, key, name, _RENEWAL_MS):
                 notes[_NEEDED + name] = str(meta.lease_ms)
             continue

@@ -73,7 +73,8 @@ def _conflicts(
             text = f"the code declares strict_order, but an operator has set max_leased_per_group={limit}, {waits}"
             yield text, {"max_leased_per_group": "1"}
         if "delay_seconds" in of_operator:
-            text = f"the code declares strict_order, but the queue has delay_seconds, {waits}"
+            first = "stop the producers until no job is delayed, since new jobs would overtake those, and then"
+            text = f"the code declares strict_order, but the queue has delay_seconds, {waits}, {first}"
             yield text, {"delay_seconds": "default"}
 
     if keeps_order(declared, settings):
@@ -99,7 +100,10 @@ def _conflicts(
             text = f"{rate}, but an operator has set {actual} in {actual_seconds:g} s, {wins}"
             yield text, {"rate_limit": str(count), "rate_seconds": f"{seconds:g}"}
     elif "group_rate_limit" in of_operator and actual_seconds != seconds:
-        text = f"{rate}, but the queue's group_rate_limit has a window of {actual_seconds:g} s, {waits}"
+        present = settings.get("rate_limit")
+        is_looser = present and (present * seconds, present) < (count * actual_seconds, count)
+        effect = "so the present rate would stay. To follow the code" if is_looser else waits
+        text = f"{rate}, but the queue's group_rate_limit has a window of {actual_seconds:g} s, {effect}"
         yield text, {"rate_seconds": f"{seconds:g}"}
 
 

@@ -3,6 +3,7 @@
 A setting follows the declarations while it is unset, or equals the declared value. Any other value is an operator's.
 """
 
+from collections.abc import Mapping
 from typing import Final, NamedTuple, override
 
 from msgspec.structs import replace
@@ -109,6 +110,15 @@ def _actual_values(state: State, key: str) -> dict[str, Value]:
     return values
 
 
+def _cannot_loosen(name: str, value: Value, actual: Mapping[str, Value]) -> bool:
+    """Return whether the value is looser than the queue's, and conflicts with another setting. Its worker can run."""
+    if not _is_stricter(actual[name], value):
+        return False
+    if name == PER_GROUP:
+        return "strict_order" in actual
+    return name == "rate" and "group_rate" in actual and value[1] != actual[name][1]
+
+
 def _plan(state: State, command: DeclareSettings, lease_ms: int) -> Plan:
     actual = _actual_values(state, command.queue)
     earlier = declarations.read(state, command.queue)
@@ -118,8 +128,8 @@ def _plan(state: State, command: DeclareSettings, lease_ms: int) -> Plan:
     for name, value in command.values().items():
         old = earlier.get(name)
         yields_to_worker = old is not None and old.holds(lease_ms) and _is_stricter(old.value, value)
-        yields_to_order = name == PER_GROUP and value != (1,) and "strict_order" in actual
-        if command.only_protects or (name in actual and (yields_to_worker or yields_to_order)):
+        yields = name in actual and (yields_to_worker or _cannot_loosen(name, value, actual))
+        if command.only_protects or yields:
             if name in actual and name not in recently_needed:
                 plan.needs.append(name)
             continue
