@@ -1,19 +1,24 @@
 """In Django's `atomic()`, the signal of a task or a handler is sent if, and only if, the block commits."""
 
 import asyncio
+import socket
+import traceback
 from contextlib import nullcontext, suppress
 from datetime import date
 from itertools import count
 from types import SimpleNamespace
 from unittest.mock import Mock
+from uuid import UUID
 
 import pytest
-from django.db import transaction
+from django.db import connections, transaction
+from django.db.backends.signals import connection_created
+from django.http import QueryDict
 from django.test import override_settings
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from raftq import Client, Unavailable, Worker
+from raftq import AsyncClient, Client, NotFound, Patience, Unavailable, Worker
 from raftq.testing import Recorder
 from raftq.worker.enqueuing.worker_client import WorkerClient
 from tests.django.helpers import awaiting, in_a_test_case, rolled_back
@@ -164,10 +169,73 @@ def test_an_earlier_callback_that_raises_loses_no_signal(app):
     assert list(app.sent()) == ["payment"]
 
 
-def test_a_signal_that_cannot_be_sent_raises_after_the_commit(app, monkeypatch):
-    monkeypatch.setattr(Client, "signal", Mock(side_effect=Unavailable("no node")))
-    with pytest.raises(Unavailable), transaction.atomic():
+@pytest.mark.parametrize("way", ["handler", "awaited handler", "asyncio.run"])
+def test_in_an_outage_the_call_raises_so_that_nothing_commits(app, way):
+    commits = []
+
+    @transaction.atomic
+    def view():
+        transaction.on_commit(lambda: commits.append(True))
+        WAYS[way](app, "payment")
+
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        down = AsyncClient(f"http://127.0.0.1:{closed.getsockname()[1]}", patience=Patience(timeout_seconds=0.05))
+        app.ship = Worker(down).handler(QUEUE)(lambda: None)
+        with pytest.raises(Unavailable):
+            view()
+    assert not commits
+
+
+def test_the_check_at_the_call_wakes_no_job_and_creates_no_queue(app, client):
+    job = app.settle.using(wait_for="payment", delay_seconds=3600).enqueue()
+    elsewhere = Worker().handler("missing")(lambda: None)
+    with rolled_back():
         app.settle.signal("payment")
+        elsewhere.signal("payment")
+    assert (client.job(QUEUE, job.id).state, app.sent()) == ("delayed", {})
+    with pytest.raises(NotFound):
+        client.queue_settings("missing")
+
+    with transaction.atomic():
+        elsewhere.signal("payment")
+    assert [signal.name for signal in client.signals("missing")] == ["payment"]
+
+
+def test_a_signal_that_fails_after_the_commit_raises_after_all_other_callbacks(app, monkeypatch):
+    monkeypatch.setattr(Client, "signal", Mock(side_effect=Unavailable("no node")))
+    callbacks = []
+
+    @transaction.atomic
+    def view():
+        transaction.on_commit(lambda: callbacks.append("earlier"))
+        app.settle.signal("payment")
+        with rolled_back():
+            transaction.on_commit(lambda: callbacks.append("rolled back"))
+        transaction.on_commit(transaction.atomic(lambda: callbacks.append("later")))
+        transaction.on_commit(lambda: callbacks.append("last"))
+
+    with pytest.raises(Unavailable):
+        view()
+    assert callbacks == ["earlier", "later", "last"]
+
+
+@pytest.mark.parametrize("block", [nullcontext, transaction.atomic])
+def test_a_uuid_is_a_name_and_a_request_id_like_its_text(app, block):
+    with block():
+        app.settle.signal(UUID(int=1), request_id=UUID(int=2))
+    assert app.sent() == {str(UUID(int=1)): True}
+    assert app.settle.signal(str(UUID(int=1)), request_id=str(UUID(int=2))) == "stored"
+
+
+def test_callbacks_run_no_deeper_with_each_new_connection(app):
+    depths = []
+    for _ in range(3):
+        connection_created.send(type(connections["default"]), connection=connections["default"])
+        with transaction.atomic():
+            app.settle.signal("payment")
+            transaction.on_commit(lambda: depths.append(len(traceback.extract_stack())))
+    assert depths[1] == depths[2]
 
 
 def test_a_signal_waits_for_all_open_databases(app):
@@ -203,3 +271,17 @@ def test_a_recorded_signal_never_reaches_the_cluster(app, block):
         app.settle.signal("payment")
         assert app.settle.using(outbox=False).signal("payment") == "duplicate"
     assert not app.sent()
+
+
+@pytest.mark.parametrize("block", [nullcontext, transaction.atomic])
+def test_a_query_dict_keeps_all_its_values_as_a_signal_and_as_the_body_of_a_handler(app, client, block):
+    @app.worker.handler("forms", outbox=False)
+    def order(form: dict): ...
+
+    form = QueryDict("size=s&size=m&paid=no")
+    with block():
+        app.settle.signal("form", form)
+        order.enqueue(form)
+
+    [message] = client.peek("forms").messages
+    assert app.sent()["form"] == message.body == {"size": ["s", "m"], "paid": ["no"]}

@@ -16,11 +16,18 @@ from raftq.requests import SIGNAL_BYTES_MAX
 SignalOutcome = Literal["delivered", "stored", "duplicate"]
 
 
-def encode_signal_value(coding: PayloadCodec, value: Any) -> bytes:
-    """Raises TypeError or ValueError."""
+def signal_fields(
+    coding: PayloadCodec, name: str, value: Any, *, keep_seconds: float | None = None, request_id: str | None = None
+) -> dict[str, Any]:
+    """Return the body of a signal's request. Raises TypeError or ValueError."""
     if value is None:
         raise ValueError("None stands for a timeout: give the signal another value")
-    return coding.encode_signal(value, SIGNAL_BYTES_MAX)
+    check_seconds(keep_seconds=keep_seconds)
+
+    fields: dict[str, Any] = {"name": name, "value": msgspec.Raw(coding.encode_signal(value, SIGNAL_BYTES_MAX))}
+    if keep_seconds is not None:
+        fields["keep_seconds"] = keep_seconds
+    return fields | request_fields(FRESH if request_id is None else request_id)
 
 
 class SignalOperations(BaseOperations):
@@ -45,12 +52,8 @@ class SignalOperations(BaseOperations):
             keep_seconds: How long the queue stores the signal for later messages. The default is 7 days.
             request_id: A repetition with the same id returns the first result.
         """
-        check_seconds(keep_seconds=keep_seconds)
-        body = {"name": name, "value": msgspec.Raw(encode_signal_value(self._coding, value))}
-        more = request_fields(FRESH if request_id is None else request_id) | (
-            {} if keep_seconds is None else {"keep_seconds": keep_seconds}
-        )
-        response = await self._post(queue_path(queue, "/signals"), body | more, dict[str, Any])
+        fields = signal_fields(self._coding, name, value, keep_seconds=keep_seconds, request_id=request_id)
+        response = await self._post(queue_path(queue, "/signals"), fields, dict[str, Any])
         return cast("SignalOutcome", response["outcome"])
 
     async def signals(

@@ -5,11 +5,14 @@ Otherwise its job would run before the commit, and also after a rollback.
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, NoReturn
+from typing import Annotated, Any, NoReturn
 
+import msgspec
+
+from raftq.client.encoding import body_encoding
 from raftq.client.encoding.codec import PayloadCodec
-from raftq.client.operations.signals import encode_signal_value
-from raftq.client.validation import check_seconds
+from raftq.client.errors import NotFound, is_missing
+from raftq.client.operations.signals import signal_fields
 from raftq.client.values.hand_over import copy_of_body
 from raftq.client.values.writing import DumpingOnce
 from raftq.requests import ID_BYTES_MAX, PERIOD_SECONDS_MAX
@@ -57,39 +60,56 @@ def _follow(project: Project | None, client: Any, signal: Signal, transactions: 
     if not blocks:
         return False
 
-    send = partial(client.with_client_blocking, _checked_copy(signal, client).send)
+    signal = _checked_copy(signal, client)
+    send = partial(client.with_client_blocking, signal.send)
 
     # A `TestCase` never commits, and a `Recorder` may have ended by the commit.
     if django_threads.is_recorded() or any(map(django_commits.is_within_test_case, blocks)):
         send()
     else:
+        _check_cluster(signal, client)
         django_commits.after_all_commits(blocks, send)
     return True
 
 
+def _check_cluster(signal: Signal, client: Any) -> None:
+    """Raise what sending would raise now, while the error can still roll the transaction back.
+
+    The copy of an expired signal changes nothing, but needs a leader with its majority, disk space, and a token that
+    may signal to the queue.
+    """
+    expired = {"name": signal.name, "value_json": "true", "expires_at_ms": 0}
+    try:
+        client.with_client_blocking(lambda sender: sender.copy_signals(signal.queue, [expired]))
+    except NotFound as error:
+        if not is_missing(error):  # the signal will create a missing queue
+            raise
+
+
+class _SentFields(msgspec.Struct):
+    """What a node reads of a signal, besides its value. A UUID has become text."""
+
+    name: str
+    request_id: str
+    keep_seconds: Annotated[float, msgspec.Meta(ge=1, le=PERIOD_SECONDS_MAX)] | None = None
+
+
 def _checked_copy(signal: Signal, client: Any) -> Signal:
     """Raises TypeError or ValueError for what would be refused after the commit. The program may change the value."""
-    options = dict(signal.options)
-    keep_seconds = options.pop("keep_seconds", None)
-    request_id = options.pop("request_id", None)
-    for unknown in options:
-        raise TypeError(f"signal() has no {unknown}: it takes keep_seconds and request_id")
-
-    _check_id("name", signal.name)
-    if request_id is not None:
-        _check_id("request_id", request_id)
-
-    check_seconds(keep_seconds=keep_seconds)
-    if keep_seconds is not None and not 1 <= keep_seconds <= PERIOD_SECONDS_MAX:
-        raise ValueError(f"keep_seconds must be from 1 to {PERIOD_SECONDS_MAX:,}, not {keep_seconds}")
-
     with DumpingOnce():
-        encode_signal_value(PayloadCodec(client.codec), signal.value)
-        return signal._replace(value=copy_of_body(signal.value))
+        fields = signal_fields(PayloadCodec(client.codec), signal.name, signal.value, **signal.options)
+        value = copy_of_body(signal.value)
+
+    try:
+        sent = msgspec.msgpack.decode(body_encoding.encode(fields), type=_SentFields)
+    except msgspec.ValidationError as error:
+        raise ValueError(f"the signal is invalid: {error}") from error
+
+    _check_id("name", sent.name)
+    _check_id("request_id", sent.request_id)
+    return Signal(signal.queue, sent.name, value, {"keep_seconds": sent.keep_seconds, "request_id": sent.request_id})
 
 
-def _check_id(field: str, text: object) -> None:
-    if not isinstance(text, str):
-        raise TypeError(f"the {field} of a signal must be text, not {type(text).__name__}")
+def _check_id(field: str, text: str) -> None:
     if not 1 <= len(text.encode()) <= ID_BYTES_MAX:
         raise ValueError(f"the {field} of a signal must have 1 to {ID_BYTES_MAX} bytes, not {len(text.encode())}")
