@@ -41,6 +41,20 @@ def requests(monkeypatch):
     return body_size.internals.exchange
 
 
+def test_a_large_next_step_raises_like_in_a_direct_call(shop):
+    def enqueue(text):
+        last = shop.note.using(then=[shop.note.message(text)]).message("second")
+        shop.note.using(then=last).enqueue("first")
+
+    with pytest.raises(Refused):
+        enqueue(LARGE)
+    with transaction.atomic():
+        with pytest.raises(Refused, match="at most 1,048,576 bytes"):
+            enqueue(LARGE)
+        enqueue("third")
+    assert shop.run() == ["first", "second", "third"]
+
+
 def test_a_large_call_raises_the_error_of_a_direct_call_and_its_transaction_continues(shop):
     with pytest.raises(Refused) as direct:
         shop.note.enqueue(LARGE)

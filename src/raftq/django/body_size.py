@@ -16,7 +16,7 @@ from raftq.client import internals
 from raftq.client.client import AsyncClient
 from raftq.client.connection.api_request import ApiRequest
 from raftq.client.errors import RaftqError, Refused
-from raftq.client.models import NextMessage
+from raftq.client.models import NextMessage, following
 from raftq.client.operations.base import queue_path
 from raftq.client.values.writing import encode_for_any_reader
 from raftq.worker.enqueuing.django_threads import is_recorded
@@ -48,6 +48,9 @@ def check(client: WorkerClient, messages: Sequence[NextMessage]) -> None:
         bytes_max = _limit(client, message.queue) if size > _USUAL_BYTES_MAX else None
         if bytes_max is not None and size > bytes_max:
             raise _refusal(size, bytes_max)
+
+        if message.then:
+            check(client, following(message.then))
 
 
 def _stored_size(message: NextMessage) -> int:
