@@ -10,6 +10,7 @@ import django
 from django.conf import settings
 from django.core.management import call_command
 from django.db import DataError, OperationalError, connection, transaction
+from psycopg.sql import SQL, Identifier
 
 from raftq import Client, JobFailed, Refused, Worker, checkpoint, current_delivery
 from raftq.worker.threads import django_connections
@@ -32,6 +33,23 @@ def fulfil(end: str) -> str:
 
     if not current_delivery().failures:
         raise ConnectionError
+    return "done"
+
+
+STATEMENTS = {
+    "composed read": SQL("SELECT count(*) FROM {}").format(Identifier("bookings")),
+    "composed write": SQL("INSERT INTO {} VALUES ('composed')").format(Identifier("bookings")),
+    "bytes": b"SELECT 1",
+    "lock": "WITH rows AS (SELECT * FROM bookings FOR NO KEY UPDATE) SELECT * FROM rows",
+}
+
+
+@worker.task(result_seconds=60)
+def roll_back_once(statement: str) -> str:
+    with transaction.atomic():
+        checkpoint("run", lambda: connection.cursor().execute(STATEMENTS[statement]) and None)
+        if not current_delivery().failures:
+            raise ConnectionError
     return "done"
 
 
@@ -93,6 +111,7 @@ def main(client):
         abort()
 
     jobs = {end: fulfil.enqueue(end) for end in ("committed", "aborted")}
+    jobs |= {statement: roll_back_once.enqueue(statement) for statement in STATEMENTS}
     asyncio.run(worker.run(until_empty=True))
     with connection.cursor() as cursor:
         cursor.execute("SELECT name FROM bookings")

@@ -9,8 +9,12 @@ import pytest
 from django.db import connection, connections, transaction
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
+from msgspec import msgpack
 
 from raftq import Rejected, Worker, checkpoint, checkpoint_call, current_delivery
+from raftq.client.consuming import progress_record
+from raftq.client.consuming.progress_record import ProgressRecord
+from raftq.client.encoding.codec import PayloadCodec
 from raftq.testing import Recorder
 from raftq.worker.enqueuing.django_writes import may_write
 from tests.django.conftest import REVERSED
@@ -174,7 +178,7 @@ def test_a_result_that_is_too_large_raises_before_the_commit(bank):
 def test_a_call_is_recorded_even_if_only_its_marker_has_room(bank, client):
     @transaction.atomic
     def fulfil():
-        checkpoint("filler", lambda: "x" * (16 * 1024 - 95))
+        checkpoint("filler", lambda: "x" * (16 * 1024 - 85))
         checkpoint("book", bank.book)
 
     assert "'book' cannot be saved" in bank.run(fulfil)
@@ -195,15 +199,35 @@ def test_a_job_may_settle_its_message_before_the_commit(bank):
     assert (bank.rows(), callbacks) == (["book"], ["ran"])
 
 
-def test_a_worker_that_knows_no_transactions_finds_no_result_under_the_name(bank, client):
+def test_a_worker_that_knows_no_transactions_finds_only_real_results_under_the_names(bank, client):
     def fulfil():
+        checkpoint("read", bank.read)
         with first_attempt_rolled_back():
             checkpoint("book", bank.book)
 
     bank.run(fulfil)
     [letter] = client.lease("orders.dead")
-    saved = letter.progress["raftq_checkpoints"]
-    assert saved == {"book": {"raftq_no_result": True}, "raftq_uncommitted:book": "book"}
+    assert letter.progress["raftq_checkpoints"] == {"read": "read", "book": "book", "raftq_uncommitted": "2"}
+
+
+def test_the_mark_stays_with_its_checkpoint_if_an_older_worker_adds_others():
+    stored = {"z": 1, "a": 2, "raftq_uncommitted": "2", "added": 3}
+    record = ProgressRecord(PayloadCodec(None), {"raftq_checkpoints": stored})
+    found = [asyncio.run(record.begin(None, name, [])) for name in ("z", "a", "added")]
+    assert found == [msgpack.encode(1), progress_record.UNCOMMITTED, msgpack.encode(3)]
+
+
+@pytest.mark.parametrize("block", [nullcontext, transaction.atomic])
+def test_a_transaction_takes_little_of_the_room_of_checkpoints(bank, block):
+    names = [f"{number:0530}" for number in range(30)]  # 99 % of the room
+
+    def fulfil():
+        with block():
+            for name in names:
+                checkpoint_call(name, lambda name: bank.book(name) and None, name)
+        return "done"
+
+    assert (bank.run(fulfil), bank.rows()) == ("done", names)
 
 
 def test_in_a_test_case_which_never_commits_a_checkpoint_counts_at_once(bank):
@@ -223,6 +247,9 @@ def test_in_a_test_case_which_never_commits_a_checkpoint_counts_at_once(bank):
         ("(SELECT 1) UNION (SELECT 2)", False),
         ("/* insert */ -- update\n SELECT 1 FOR UPDATE", False),
         ("WITH rows AS (SELECT updated FROM a FOR UPDATE) SELECT * FROM rows", False),
+        ("WITH rows AS (SELECT * FROM a FOR NO KEY UPDATE) SELECT * FROM rows", False),
+        ("with rows as (select * from a for\n  update) select * from rows", False),
+        ("WITH rows AS (SELECT * FROM a FOR NO KEY UPDATE) UPDATE a SET b = 1", True),
         ('RELEASE SAVEPOINT "s1"', False),
         ("WITH moved AS (DELETE FROM a RETURNING *) SELECT * FROM moved", True),
         ("with a AS (SELECT 1) update b SET c = 1", True),

@@ -27,3 +27,6 @@ def test_calls_signals_and_checkpoints_follow_only_a_real_commit():
     assert (found["booked"], found["rows"]) == (["aborted", "committed"], ["committed"])
     assert found["jobs"]["committed"] == "done"
     assert "was not seen to commit" in found["jobs"]["aborted"]
+
+    assert [found["jobs"][read] for read in ("composed read", "bytes", "lock")] == ["done"] * 3
+    assert "was not seen to commit" in found["jobs"]["composed write"]

@@ -4,8 +4,8 @@ Without checkpoints, that value is the reported progress itself. With them, it i
 `{"raftq_checkpoints": {name: result}, "progress": reported}`. Nodes do not know this format, and each write replaces
 the whole value. A call whose result was not saved has the marker `{"raftq_no_result": true}` instead.
 
-So has a call whose database transaction has not committed, so that no release takes its result for granted. That result
-waits in an entry named `raftq_uncommitted:NAME`, which older releases keep like any checkpoint.
+The entry `raftq_uncommitted` marks the calls whose database transaction has not committed. It is a hexadecimal mask,
+whose lowest bit stands for the first of the other entries. Older releases keep it like any checkpoint, and only append.
 
 The record of a job that waits for another release of its program also has the key `raftq_unfit`.
 """
@@ -29,7 +29,7 @@ _MARKER = {"raftq_no_result": True}
 NO_RESULT = msgspec.msgpack.encode(_MARKER)
 #: What `begin` returns for a call whose transaction was not seen to commit. It is no msgpack, so no result equals it.
 UNCOMMITTED = b""
-_UNCOMMITTED_PREFIX = "raftq_uncommitted:"
+_UNCOMMITTED_KEY = "raftq_uncommitted"
 
 
 class ExtendableLease(Protocol):
@@ -48,7 +48,11 @@ class ProgressRecord:
 
     def __init__(self, coding: PayloadCodec, stored: Any = None) -> None:
         self._coding = coding
-        self._checkpoints, reported = split_progress(stored)
+        entries, reported = split_progress(stored)
+        self._checkpoints = dict(entries)
+        mask = int(self._checkpoints.pop(_UNCOMMITTED_KEY, "0"), 16)
+        #: The names in `_checkpoints` whose results do not count yet.
+        self._uncommitted = {name for position, name in enumerate(self._checkpoints) if mask >> position & 1}
         self._reported = deepcopy(reported)  # the handler may change its `delivery.progress`
         #: The value that an earlier delivery has passed to `save_unfit_wait`. Any other write removes it.
         self.unfit_wait = None if reported is stored else stored.get(UNFIT_KEY)
@@ -71,10 +75,8 @@ class ProgressRecord:
         self._running.difference_update(failed)
         if name in self._unconfirmed:  # its save was interrupted
             await self._confirm(lease, name)
-        if _UNCOMMITTED_PREFIX + name in self._checkpoints:
-            return UNCOMMITTED
         if name in self._checkpoints:
-            return msgspec.msgpack.encode(self._checkpoints[name])
+            return UNCOMMITTED if name in self._uncommitted else msgspec.msgpack.encode(self._checkpoints[name])
         self._check_room({**self._checkpoints, name: _MARKER}, self._reported)
         self._running.add(name)
         return None
@@ -114,9 +116,11 @@ class ProgressRecord:
         is_committed: False if the result counts only after `commit`.
         Raises ValueError if the record would be too large, LeaseLost, and Refused.
         """
-        value = msgspec.msgpack.decode(result)
-        entries = {name: value} if is_committed else {name: _MARKER, _UNCOMMITTED_PREFIX + name: value}
-        checkpoints = self._checkpoints | entries
+        checkpoints = {**self._checkpoints, name: msgspec.msgpack.decode(result)}
+        if is_committed:
+            self._uncommitted.discard(name)
+        else:
+            self._uncommitted.add(name)
 
         # A result that is too large must not fail another write, or take the room of another call.
         if self._unconfirmed or self._lock.locked() or len(self._running) > 1:
@@ -129,7 +133,8 @@ class ProgressRecord:
 
     async def commit(self, lease: ExtendableLease, name: str) -> None:
         """Let an uncommitted result count. Raises like `save`."""
-        value = self._checkpoints[name] = self._checkpoints.pop(_UNCOMMITTED_PREFIX + name)
+        value = self._checkpoints[name]
+        self._uncommitted.discard(name)
         self._unconfirmed.add(name)
         try:
             await self._confirm(lease, name)
@@ -138,7 +143,7 @@ class ProgressRecord:
 
     async def save_unfit_wait(self, lease: ExtendableLease, wait: UnfitWait) -> None:
         """Store since when the job waits for another release. Raises ValueError if there is no room, and RaftqError."""
-        record = {CHECKPOINTS_KEY: self._checkpoints, "progress": self._reported, UNFIT_KEY: wait}
+        record = self._record(self._checkpoints, self._reported) | {UNFIT_KEY: wait}
         encoded = msgspec.msgpack.decode(self._coding.encode_checkpoints(record, PROGRESS_BYTES_MAX))
 
         # Nodes cannot read what a codec has encoded, and clients read nothing else.
@@ -151,7 +156,7 @@ class ProgressRecord:
 
         `unfit_wait` stays, since a handler process that has imported other code may still refuse this delivery.
         """
-        record = {CHECKPOINTS_KEY: self._checkpoints, "progress": self._reported}  # a node would ignore a bare None
+        record = self._record(self._checkpoints, self._reported)  # a node would ignore a bare None
         data = self._coding.encode_checkpoints(record, PROGRESS_BYTES_MAX)
         async with self._lock:
             await lease.extend(data)
@@ -177,7 +182,6 @@ class ProgressRecord:
                 raise
             except Refused, TypeError, ValueError:
                 del self._checkpoints[name]
-                self._checkpoints.pop(_UNCOMMITTED_PREFIX + name, None)
                 self._unconfirmed.remove(name)
                 raise
         lease.check_held()
@@ -199,9 +203,16 @@ class ProgressRecord:
         self._unconfirmed -= names
         self._running -= names
 
+    def _record(self, checkpoints: dict[str, Any], reported: Any) -> dict[str, Any]:
+        if self._uncommitted:
+            mask = sum(1 << position for position, name in enumerate(checkpoints) if name in self._uncommitted)
+            if mask:  # a name whose save has failed has no entry
+                checkpoints = {**checkpoints, _UNCOMMITTED_KEY: f"{mask:x}"}
+        return {CHECKPOINTS_KEY: checkpoints, "progress": reported}
+
     def _encode(self, checkpoints: dict[str, Any], reported: Any) -> bytes:
         # A report that has the key of the record is wrapped too, so that it is not mistaken for job checkpoints.
         is_wrapped = checkpoints or (isinstance(reported, dict) and CHECKPOINTS_KEY in reported)
-        value = {CHECKPOINTS_KEY: checkpoints, "progress": reported} if is_wrapped else reported
+        value = self._record(checkpoints, reported) if is_wrapped else reported
         encode = self._coding.encode_checkpoints if checkpoints else self._coding.encode_limited
         return encode(value, PROGRESS_BYTES_MAX)

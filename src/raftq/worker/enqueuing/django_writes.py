@@ -10,7 +10,8 @@ from raftq.worker.enqueuing import django_commits, django_threads
 #: Matches the first keyword of a statement, after its comments and parentheses.
 _KEYWORD = re.compile(r"(?:[\s(]|--[^\n]*|/\*.*?\*/)*+(\w+)", re.DOTALL)
 _READING_KEYWORDS = frozenset({"SELECT", "SAVEPOINT", "RELEASE", "ROLLBACK", "SET", "SHOW", "LOCK"})
-_WRITING_CLAUSE = re.compile(r"\b(?:INSERT|(?<!FOR )UPDATE|DELETE|MERGE|INTO)\b", re.IGNORECASE)
+_ROW_LOCK = re.compile(r"\bFOR\s+(?:NO\s+KEY\s+)?UPDATE\b", re.IGNORECASE)
+_WRITING_CLAUSE = re.compile(r"\b(?:INSERT|UPDATE|DELETE|MERGE|INTO)\b", re.IGNORECASE)
 
 
 @contextmanager
@@ -25,7 +26,7 @@ def uncommitted_writes() -> Iterator[list[Any]]:
 
     def watch(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: dict[str, Any]) -> Any:
         result = execute(sql, params, many, context)
-        if context["connection"] not in written and may_write(str(sql)):
+        if context["connection"] not in written and may_write(_text_of(sql, context["cursor"])):
             written.append(context["connection"])
         return result
 
@@ -44,9 +45,15 @@ def _blocks_that_commit() -> list[Any]:
     return [each for each in blocks if not django_commits.is_within_test_case(each)]
 
 
+def _text_of(sql: Any, cursor: Any) -> str:
+    if hasattr(sql, "as_string"):  # composed with `psycopg.sql`
+        return str(sql.as_string(cursor.cursor))
+    return sql.decode(errors="replace") if isinstance(sql, bytes) else str(sql)
+
+
 def may_write(sql: str) -> bool:
     found = _KEYWORD.match(sql)
     keyword = "" if found is None else found[1].upper()
     if keyword == "WITH":
-        return _WRITING_CLAUSE.search(sql) is not None
+        return _WRITING_CLAUSE.search(_ROW_LOCK.sub("", sql)) is not None
     return keyword not in _READING_KEYWORDS
