@@ -4,7 +4,7 @@ import asyncio
 from dataclasses import dataclass
 from datetime import UTC, date, time
 from decimal import Decimal
-from typing import Any
+from typing import Annotated, Any
 from zoneinfo import ZoneInfo
 
 import pydantic
@@ -94,36 +94,69 @@ def _fresh_warnings(monkeypatch):
 
 @settings(max_examples=20, deadline=None)
 @given(st.fixed_dictionaries({}, optional=dict.fromkeys(FULL, st.sampled_from(["free", "Ada"]))), st.booleans())
-def test_a_partial_update_arrives_without_the_unset_fields_that_are_none(fields, is_in_list):
+def test_a_partial_update_arrives_with_exactly_the_fields_that_were_set(fields, is_in_list):
     patch = Patch(**fields)
     [got] = Chain([patch], list[Patch]).run()[0] if is_in_list else Chain(patch, Patch).run()
-    assert (got, got.model_dump(exclude_unset=True)) == (patch, {"plan": "free"} | fields)
+    assert (got, got.model_dump(exclude_unset=True)) == (patch, fields)
 
 
-class Team(pydantic.BaseModel):
-    members: list[Patch]
-    lead: Patch = Patch()
-    region: str = "eu"
+def team_class(default, **config):
+    """The same class, as another process or release defines it."""
+    member = pydantic.create_model("Member", name=str, region=(str | None, default), __config__=config)
+    return pydantic.create_model("Team", members=dict[str, list[member]], region=(str | None, default))
+
+
+DEFAULTS = st.sampled_from([None, "eu", "us"])
+
+
+@settings(max_examples=9, deadline=None)
+@given(default=DEFAULTS, default_of_step=DEFAULTS)
+def test_an_unset_field_keeps_its_value_even_if_the_step_has_another_default(default, default_of_step):
+    team = team_class(default)(members={"a": [{"name": "Ada"}, {"name": "Bob", "region": default}]})
+    [got] = Chain(team, team_class(default_of_step, extra="forbid")).run()
+    assert got.model_dump() == team.model_dump()
+    assert got.model_dump(exclude_unset=True) == team.model_dump(exclude_unset=True)
 
 
 @with_memory_node
-async def test_a_result_has_its_defaults_at_every_depth_since_another_process_may_have_others(client, caplog):
-    chain = Chain(Team(members=[Patch(name="Ada")]), worker=Worker(client))
-    step = chain.step(Team, "later", queue="later").using(delay_seconds=3600)
-    await chain.give.using(then=step.with_result()).aenqueue()
-    await chain.worker.run(until_empty=True, queues=[chain.give.queue], signals=False)
-
-    [message] = [each async for each in client.find("later")]
-    assert message.body == {"members": [{"name": "Ada", "plan": "free"}], "lead": {"plan": "free"}, "region": "eu"}
-    assert "model_dump(exclude_unset=True)" in caplog.text
-
-
-@with_memory_node
-async def test_a_result_that_only_its_queue_keeps_has_every_value(client):
+async def test_a_result_that_only_its_queue_keeps_has_all_fields(client):
     chain = Chain(Patch(name="Ada"), worker=Worker(client))
     job = await chain.give.using(then=chain.step(Patch, "keeping", result_seconds=60).with_result()).aenqueue()
     await drain(chain.worker)
-    assert (await client.job(chain.give.queue, job.id)).result == {"name": "Ada", "plan": "free"}
+    assert (await client.job(chain.give.queue, job.id)).result == FULL | {"raftq_unset": ["email", "plan"]}
+
+
+def test_a_step_that_has_given_up_its_model_gets_no_note():
+    def take(value: dict): ...
+
+    noted = {"patches": [FULL | {"raftq_unset": ["plan"]}]}
+    assert signature.TaskSignature("take", take, {}).decode_result("value", noted) == {"value": {"patches": [FULL]}}
+
+
+def test_a_field_that_the_step_requires_counts_as_set():
+    [got] = Chain(Patch(name="Ada"), pydantic.create_model("Strict", __base__=Patch, plan=str)).run()
+    assert got.model_dump(exclude_unset=True) == {"name": "Ada", "plan": "free"}
+
+
+def test_a_step_that_reorders_its_models_loses_no_field_that_was_set():
+    other = pydantic.create_model("Other", __base__=Patch)
+    reverse = pydantic.AfterValidator(lambda patches: patches[::-1])
+    kind = pydantic.create_model("Patches", patches=Annotated[list[other], reverse])
+    [got] = Chain({"patches": [Patch(name="Ada"), Patch(plan="pro")]}, kind).run()
+    assert "plan" in got.patches[0].model_fields_set
+    assert "name" in got.patches[1].model_fields_set
+
+
+def test_a_result_without_room_for_notes_arrives_with_a_warning(caplog):
+    patch = Patch(name="x" * (64 * 1024 - 50))
+    assert Chain(patch, Patch).run() == [patch]
+    assert "model_dump(exclude_unset=True)" in caplog.text
+
+
+def test_a_step_that_allows_extra_fields_gets_all_fields_with_a_warning(caplog):
+    kind = team_class("eu", extra="allow")
+    assert Chain(kind(members={}), kind).run()[0].model_fields_set == {"members", "region"}
+    assert "model_dump(exclude_unset=True)" in caplog.text
 
 
 @pytest.mark.parametrize("zone", [None, UTC])
@@ -184,7 +217,7 @@ def test_a_later_step_of_a_chain_is_checked_too():
 
 
 def test_a_cured_result_gets_no_warning(caplog):
-    assert Chain(Patch(plan="pro"), Patch, Patch | None).run() == [Patch(plan="pro")] * 2
+    assert Chain(Patch(name="Ada"), Patch, Patch | None).run() == [Patch(name="Ada")] * 2
     assert not caplog.messages
 
 

@@ -70,12 +70,9 @@ def warn_of_loss(name: str, result: Any) -> str | None:
 
 
 @advice(_log)
-def warn_of_unset_fields(name: str, result: Any, *, lacks_nulls: bool = False) -> str | None:
-    """The unset fields that a result has count as set in the next step.
-
-    lacks_nulls: those that are None are left out of the result.
-    """
-    record = next((each for each in records_in(result) if _has_unset_fields(each, lacks_nulls=lacks_nulls)), None)
+def warn_of_unset_fields(name: str, result: Any) -> str | None:
+    """This result has all fields of a model, for readers without its class. So in the next step they count as set."""
+    record = next(filter(_has_unset_fields, records_in(result)), None)
     if record is None:
         return None
     return (
@@ -85,7 +82,7 @@ def warn_of_unset_fields(name: str, result: Any, *, lacks_nulls: bool = False) -
     )
 
 
-def _has_unset_fields(record: Any, *, lacks_nulls: bool) -> bool:
+def _has_unset_fields(record: Any) -> bool:
     """As in an argument, a tag and the value of a factory such as `uuid4` count as set."""
     fields = getattr(type(record), "model_fields", {})
     if fields.keys() <= getattr(record, "model_fields_set", fields.keys()):
@@ -95,8 +92,7 @@ def _has_unset_fields(record: Any, *, lacks_nulls: bool) -> bool:
 
     with suppress(Exception):  # another record may still be readable
         plain = to_json_value(record)
-        sent = without_unset(record, plain, only_null=True) if lacks_nulls else plain
-        return bool(without_unset(record, plain) != sent)
+        return bool(without_unset(record, plain) != plain)
     return False
 
 

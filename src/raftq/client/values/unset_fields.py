@@ -26,7 +26,7 @@ def without_unset(value: Any, plain: Any, *, only_null: bool = False) -> Any:
 
     inner = _without_unset_null if only_null else without_unset
     kind: Any = type(value)
-    is_root_model, fields, names = _facts_of(kind)
+    is_root_model, fields, names = facts_of(kind)
     if is_root_model:
         return inner(value.root, plain)
     if not isinstance(plain, dict):
@@ -47,7 +47,7 @@ _without_unset_null = functools.partial(without_unset, only_null=True)
 
 
 @functools.lru_cache(maxsize=1024)
-def _facts_of(kind: type) -> tuple[bool, dict[str, Any], dict[str, str]]:
+def facts_of(kind: type) -> tuple[bool, dict[str, Any], dict[str, str]]:
     """Return whether the class is a root model, its fields, and their names by their aliases."""
     fields = getattr(kind, "model_fields", {})
     names = {field.serialization_alias: name for name, field in fields.items()}

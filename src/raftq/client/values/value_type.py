@@ -95,12 +95,12 @@ class ValueType:
         is_unconverted = value is plain or (not self.has_classes_of_program and value == plain)
         return None if is_unconverted else next(ignored_fields(self.kind, self._read, plain, value, (), path), None)
 
-    def write(self, value: Any, *, only_null: bool = False) -> Any:
-        """Return the JSON form of an argument. Raises like `to_plain`. For `only_null`, see `without_unset`."""
+    def write(self, value: Any) -> Any:
+        """Return the JSON form of an argument. Raises like `to_plain`."""
         plain = to_plain(value)
         if self.has_models:
             with suppress(Exception):  # a union or a validator may need the unset fields
-                sparse = without_unset(value, plain, only_null=only_null)
+                sparse = without_unset(value, plain)
                 if sparse != plain and first_change(value, self.read(sparse), "") is None:
                     return sparse
         return plain
