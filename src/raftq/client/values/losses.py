@@ -25,6 +25,10 @@ from raftq.client.values.rows import unloaded_attributes
 from raftq.client.values.type_facts import JSON_TYPES, has_part, union_members
 from raftq.client.values.writing import MASK, to_json_value
 
+LOST_ZONE = (
+    "a time would arrive without its zone, which has no fixed offset: pass the zone's name beside "
+    "`replace(tzinfo=None)`, or pass a datetime"
+)
 _SEQUENCES = (list, tuple, deque)
 #: In msgpack, binary data begins with one of these. They also occur in numbers and in UTF-8.
 _BINARY_STARTS = (0xC4, 0xC5, 0xC6)
@@ -160,6 +164,20 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
             yield path
     elif (in_record or not _is_instance(received, option)) and not _is_equal(sent, received):
         yield path
+
+
+def loses_zone(sent: Any, received: Any) -> bool:
+    """`==` does not show this loss, since it takes such a time for a naive one."""
+    count = _count_named_zones(sent)
+    return count > 0 and count > _count_named_zones(received)
+
+
+def _count_named_zones(value: Any) -> int:
+    from raftq.client.values.time_subclasses import has_named_zone  # few programs need it
+
+    objects = list(objects_in(value))
+    keys = [key for each in objects if isinstance(each, Mapping) for key in each]
+    return sum(map(has_named_zone, objects + keys))
 
 
 def is_secret(value: Any) -> bool:

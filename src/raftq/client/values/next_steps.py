@@ -8,12 +8,12 @@ from typing import Any
 
 import msgspec
 
-from raftq.client.values import columns, type_facts, unset_notes
+from raftq.client.values import columns, type_facts
 from raftq.client.values.changes import changes
 from raftq.client.values.guards import OnlyRefusals, ValueWouldChange
 from raftq.client.values.hand_over import HandedOver
-from raftq.client.values.losses import LOSSES, first_difference
-from raftq.client.values.unset_fields import without_unset
+from raftq.client.values.losses import LOSSES, LOST_ZONE, first_difference, loses_zone
+from raftq.client.values.unset_fields import with_notes, without_unset
 from raftq.client.values.value_type import NextSteps, ValueType
 from raftq.client.values.writing import to_json
 from raftq.requests import RESULT_BYTES_MAX
@@ -32,11 +32,8 @@ def _refuse_change(result: HandedOver, parameter: ValueType) -> None:
     if result.may_have_models and (why := columns.defaulted_column(result.value, columns.unload_missing(received))):
         raise ValueWouldChange(why)
 
-    if parameter.has_times:
-        from raftq.client.values.refusals import LOST_ZONE, loses_zone  # few programs need it
-
-        if loses_zone(result.value, received):
-            raise ValueWouldChange(LOST_ZONE)
+    if parameter.has_times and loses_zone(result.value, received):
+        raise ValueWouldChange(LOST_ZONE)
 
     if not parameter.has_classes_of_program or parameter.is_unchanged(result.value, received):
         return
@@ -71,7 +68,7 @@ def with_unset_notes(result: HandedOver, steps: NextSteps, bytes_max: int) -> Ha
 
         plain = msgspec.json.decode(result.text)
         if (sparse := without_unset(result.value, plain)) != plain:
-            text = to_json(unset_notes.with_notes(plain, sparse))
+            text = to_json(with_notes(plain, sparse))
             has_codec = bytes_max > RESULT_BYTES_MAX  # which may make the text longer
             if len(text) <= (RESULT_BYTES_MAX // 2 if has_codec else bytes_max):
                 return result._replace(text=text)

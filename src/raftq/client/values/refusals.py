@@ -6,32 +6,16 @@ from typing import Any
 
 from raftq.client.values.changes import Change, paired_parts
 from raftq.client.values.error_texts import unknown_name
-from raftq.client.values.losses import is_secret
+from raftq.client.values.losses import LOST_ZONE, is_secret
 from raftq.client.values.records import objects_in
 from raftq.client.values.time_subclasses import has_named_zone
 from raftq.client.values.writing import to_json
 
-LOST_ZONE = (
-    "a time would arrive without its zone, which has no fixed offset: pass the zone's name beside "
-    "`replace(tzinfo=None)`, or pass a datetime"
-)
 _KEYS = (
     "Use text keys, or annotate their type. Without an annotation, all keys of a dict must have one type: str, "
     "int, UUID, Decimal, datetime, date or time. In the field of a class, they must be texts"
 )
 _MASKED = "JSON has only its asterisks: pass `get_secret_value()` as a `str`, and protect it with a codec"
-
-
-def loses_zone(sent: Any, received: Any) -> bool:
-    """`==` does not show this loss, since it takes such a time for a naive one."""
-    count = _count_named_zones(sent)
-    return count > 0 and count > _count_named_zones(received)
-
-
-def _count_named_zones(value: Any) -> int:
-    objects = list(objects_in(value))
-    keys = [key for each in objects if isinstance(each, Mapping) for key in each]
-    return sum(map(has_named_zone, objects + keys))
 
 
 def describe_change(change: Change, name: str, sent: Any, received: Any, why_untyped: str) -> str:

@@ -339,7 +339,7 @@ class BodyConverter:
 
 
 def _lost_zone(sent: Any, received: Any) -> str | None:
-    from raftq.client.values.refusals import LOST_ZONE, loses_zone  # few programs need it
+    from raftq.client.values.losses import LOST_ZONE, loses_zone  # few programs need it
 
     return LOST_ZONE if loses_zone(sent, received) else None
 
