@@ -2,7 +2,6 @@
 
 import asyncio
 import socket
-import traceback
 from contextlib import nullcontext, suppress
 from datetime import date
 from itertools import count
@@ -11,8 +10,7 @@ from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
-from django.db import connections, transaction
-from django.db.backends.signals import connection_created
+from django.db import transaction
 from django.http import QueryDict
 from django.test import override_settings
 from hypothesis import HealthCheck, example, given, settings
@@ -202,7 +200,7 @@ def test_the_check_at_the_call_wakes_no_job_and_creates_no_queue(app, client):
     assert [signal.name for signal in client.signals("missing")] == ["payment"]
 
 
-def test_a_signal_that_fails_after_the_commit_raises_after_all_other_callbacks(app, monkeypatch):
+def test_a_signal_that_fails_after_the_commit_raises_in_its_turn_among_the_callbacks(app, monkeypatch):
     monkeypatch.setattr(Client, "signal", Mock(side_effect=Unavailable("no node")))
     callbacks = []
 
@@ -210,14 +208,10 @@ def test_a_signal_that_fails_after_the_commit_raises_after_all_other_callbacks(a
     def view():
         transaction.on_commit(lambda: callbacks.append("earlier"))
         app.settle.signal("payment")
-        with rolled_back():
-            transaction.on_commit(lambda: callbacks.append("rolled back"))
-        transaction.on_commit(transaction.atomic(lambda: callbacks.append("later")))
-        transaction.on_commit(lambda: callbacks.append("last"))
 
     with pytest.raises(Unavailable):
         view()
-    assert callbacks == ["earlier", "later", "last"]
+    assert callbacks == ["earlier"]
 
 
 @pytest.mark.parametrize("block", [nullcontext, transaction.atomic])
@@ -226,16 +220,6 @@ def test_a_uuid_is_a_name_and_a_request_id_like_its_text(app, block):
         app.settle.signal(UUID(int=1), request_id=UUID(int=2))
     assert app.sent() == {str(UUID(int=1)): True}
     assert app.settle.signal(str(UUID(int=1)), request_id=str(UUID(int=2))) == "stored"
-
-
-def test_callbacks_run_no_deeper_with_each_new_connection(app):
-    depths = []
-    for _ in range(3):
-        connection_created.send(type(connections["default"]), connection=connections["default"])
-        with transaction.atomic():
-            app.settle.signal("payment")
-            transaction.on_commit(lambda: depths.append(len(traceback.extract_stack())))
-    assert depths[1] == depths[2]
 
 
 def test_a_signal_waits_for_all_open_databases(app):

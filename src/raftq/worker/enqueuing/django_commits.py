@@ -9,36 +9,25 @@ from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any, NamedTuple
-from weakref import WeakSet
 
 from raftq.worker.threads.django_connections import has_aborted_transaction
-
-#: The connections with `_OrderedCallbacks`. The app `raftq.django` wraps the same method, so its type does not tell.
-_ordered_connections = WeakSet[Any]()
 
 
 class _Callback(NamedTuple):
     function: Callable[[], None]
     #: Whether it runs before the application's callbacks. It then raises no error, since Django would skip those.
     is_first: bool
-    #: Whether it runs after the application's callbacks, so that its error skips none of them.
-    is_last: bool = False
 
     def __call__(self) -> None:
         with suppress(Exception) if self.is_first else nullcontext():
             self.function()
 
 
-def after_commit(connection: Any, function: Callable[[], None], *, raises_last: bool = False) -> None:
+def after_commit(connection: Any, function: Callable[[], None]) -> None:
     """Call the idempotent function after the open `atomic` block commits, before the application's callbacks.
 
     It is called again in its normal turn, which retries a failure and lets the application see the error.
-
-    raises_last: that turn comes after all callbacks of the application.
     """
-    if raises_last and connection not in _ordered_connections:
-        _ordered_connections.add(connection)
-        connection.run_and_clear_commit_hooks = _OrderedCallbacks(connection, connection.run_and_clear_commit_hooks)
     if connection.vendor == "postgresql" and not isinstance(connection.commit, _CheckedCommit):
         connection.commit = _CheckedCommit(connection, connection.commit)
     callbacks = connection.run_on_commit  # (savepoint ids, function, whether it is robust)
@@ -46,7 +35,7 @@ def after_commit(connection: Any, function: Callable[[], None], *, raises_last: 
     if not is_within_test_case(connection):  # a test captures callbacks by their positions
         position = bisect_left(callbacks, True, key=_runs_in_turn)
         callbacks.insert(position, (savepoints, _Callback(function, is_first=True), False))
-    callbacks.append((savepoints, _Callback(function, is_first=False, is_last=raises_last), False))
+    callbacks.append((savepoints, _Callback(function, is_first=False), False))
 
 
 def after_all_commits(connections: Sequence[Any], function: Callable[[], object]) -> None:
@@ -62,7 +51,7 @@ def after_all_commits(connections: Sequence[Any], function: Callable[[], object]
             is_done = True
 
     for connection in connections:
-        after_commit(connection, partial(on_commit, connection), raises_last=True)
+        after_commit(connection, partial(on_commit, connection))
 
 
 def is_within_test_case(connection: Any) -> bool:
@@ -77,21 +66,6 @@ def callback_count(connection: Any) -> int:
 
 def _runs_in_turn(entry: tuple[Any, ...]) -> bool:
     return not (isinstance(entry[1], _Callback) and entry[1].is_first)
-
-
-def _runs_last(entry: tuple[Any, ...]) -> bool:
-    return isinstance(entry[1], _Callback) and entry[1].is_last
-
-
-class _OrderedCallbacks(NamedTuple):
-    """Replaces the method that runs a connection's callbacks. Until then, the application may append more of them."""
-
-    connection: Any
-    run: Callable[[], None]
-
-    def __call__(self) -> None:
-        self.connection.run_on_commit.sort(key=_runs_last)
-        self.run()
 
 
 class _EarlierSavepoints(set[str]):
