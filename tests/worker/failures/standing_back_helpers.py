@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from contextlib import AsyncExitStack
 from typing import Any, Self
 
-from raftq import AsyncClient, NewMessage, Worker
+from raftq import AsyncClient, Codec, NewMessage, Worker
 from raftq.client.connection.http.transport import Exchange, Response
 from tests.client.memory_node import URL, MemoryConnection, MemoryNode
 from tests.worker.helpers import QUEUE, at_work
@@ -28,9 +28,12 @@ class CountingNode(MemoryNode):
         #: Number of the workers' requests by the last part of their path, and of the jobs whose state they have read.
         self.requests = Counter[str]()
         self.read_jobs = 0
+        #: Each value of the header `Rq-Failing`.
+        self.reports: set[str] = set()
 
     async def send(self, exchange: Exchange, connection: MemoryConnection | None = None) -> Response:
         path, _, query = exchange.url.partition("?")
+        self.reports.add(exchange.headers.get("Rq-Failing", ""))
         if "@" in exchange.headers.get("Raftq-Worker", ""):
             self.requests[path.rpartition("/")[2]] += 1
             self.read_jobs += query.count(",") + 1 if query.startswith("ids=") else 0
@@ -47,13 +50,15 @@ class Fleet(AsyncExitStack):
         check: Callable[[int, int], None] = missing_secret,
         seconds: float = 1.0,
         settings: dict[str, Any] | None = None,
+        codec: Codec | None = None,
         **options: Any,
     ) -> None:
         super().__init__()
         self.check = check
         self._count, self._seconds, self._settings, self._options = count, seconds, settings or {}, options
         self.node = CountingNode()
-        self.client = AsyncClient(URL, transport=self.node)
+        self._codec = codec
+        self.client = AsyncClient(URL, transport=self.node, codec=codec)
         self.workers: list[Worker] = []
         #: Job -> (worker, time) of each of its attempts, and the worker in which it has succeeded.
         self.attempts: dict[int, list[tuple[int, float]]] = defaultdict(list)
@@ -65,7 +70,7 @@ class Fleet(AsyncExitStack):
         await self.enter_async_context(self.client)
         await self.client.define_queue(QUEUE, self._settings)
         for number in range(self._count):
-            client = await self.enter_async_context(AsyncClient(URL, transport=self.node))
+            client = await self.enter_async_context(AsyncClient(URL, transport=self.node, codec=self._codec))
             self.workers.append(self._worker(client, number))
             await self.enter_async_context(at_work(self.workers[-1]))
         await asyncio.sleep(1)

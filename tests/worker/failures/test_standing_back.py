@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from itertools import pairwise
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -99,6 +100,23 @@ async def test_a_worker_that_is_broken_for_one_task_runs_the_other_and_is_named(
         gauge = f'raftq_worker_standing_back{{queue="{QUEUE}",handler="work",error="KeyError"}} 1\n'
         assert [gauge in worker.counts.as_text() for worker in fleet.workers] == [True, False, False]
         assert caplog.text.count("this worker seems broken: work fails here with KeyError: 'API_KEY'") == 1
+
+
+@pytest.mark.parametrize("has_codec", [False, True])
+@in_virtual_time
+async def test_with_a_codec_the_report_has_nothing_of_the_error(has_codec: bool, caplog) -> None:
+    codec = SimpleNamespace(encode=lambda data: data[::-1], decode=lambda data: data[::-1])
+    async with Fleet(concurrency=2, codec=codec if has_codec else None) as fleet:
+        await fleet.send(range(60))
+        await fleet.drain()
+
+        [cause] = await fleet.causes()
+        assert "attempts of `work` have failed" in cause.text
+        for part in "KeyError", "API_KEY":
+            assert any(part in header for header in fleet.node.reports) != has_codec
+        assert 'error="KeyError"} 1' in fleet.workers[0].counts.as_text()
+        assert "API_KEY" not in fleet.workers[0].counts.as_text()
+        assert "work fails here with KeyError: 'API_KEY'" in caplog.text
 
 
 @in_virtual_time

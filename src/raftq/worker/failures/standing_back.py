@@ -202,7 +202,9 @@ class QueueStreaks:
                 )
 
         if handlers or self._reported:
-            internals.headers_of(self._client).report_failing(self.queue, handlers)
+            has_codec = internals.codec_of(self._client) is not None  # an error may quote the job's arguments
+            reports = [handler._replace(error="") for handler in handlers] if has_codec else handlers
+            internals.headers_of(self._client).report_failing(self.queue, reports)
         self._reported = {handler.name for handler in handlers}
 
     def close(self) -> None:
