@@ -184,8 +184,8 @@ async def test_flasks_teardown_gets_an_error_if_the_function_returns_after_its_t
 class Stubborn:
     """The first attempt of message N takes `seconds[N]`, whatever the worker does. Other attempts take no time."""
 
-    def __init__(self, client, seconds, is_bulk=False, *, failures=0, size=1, **options):
-        self.worker, self._seconds, self._failures = Worker(client), seconds, failures
+    def __init__(self, client, seconds, is_bulk=False, *, failures=0, size=1, grace_seconds=20, **options):
+        self.worker, self._seconds, self._failures = Worker(client, grace_seconds=grace_seconds), seconds, failures
         #: The number, group, start and end of each attempt.
         self.runs = []
 
@@ -311,6 +311,90 @@ async def test_a_stopping_worker_fails_the_job_at_once(client, is_bulk):
     assert now() < 31
     [dead] = (await client.peek("dead")).messages
     assert "TimeoutError" in dead.dead_letter.reason
+    await asyncio.sleep(100)
+
+
+async def stop_beside_another_job(client, program, *, stop_at, job_ends_at, cleanup_seconds=0):
+    """Stop the program's worker while it has a job of another queue. Return when a second worker has got a message."""
+
+    @program.worker.handler("other")
+    async def other(_body: int) -> None:
+        try:
+            await asyncio.sleep(job_ends_at - now())
+        finally:
+            await asyncio.sleep(cleanup_seconds)
+
+    await client.define_queue(QUEUE, GROUP_LOCK)
+    await send(client, "ada", "ada")
+    await client.enqueue("other", [NewMessage(body=0)])
+    async with at_work(program.worker):
+        await asyncio.sleep(stop_at)
+        program.worker.stop()
+        while not (messages := await client.lease(QUEUE)):
+            await asyncio.sleep(0.1)
+        leased_at = now()
+    assert now() < max(leased_at, job_ends_at) + cleanup_seconds + 1
+    await asyncio.sleep(100)
+    return leased_at, messages[0].failures
+
+
+@each_kind
+@pytest.mark.parametrize(
+    ("stop_at", "thread_ends_at", "job_ends_at", "expected"),
+    [(30, 35, 45, 35), (30, 100, 45, 45), (5, 20, 22, 20)],
+    ids=["the thread ends first", "the other job ends first", "the timeout comes after the stop"],
+)
+@with_memory_node
+async def test_a_stopping_worker_keeps_a_lock_while_it_waits_for_other_jobs(
+    client, is_bulk, stop_at, thread_ends_at, job_ends_at, expected
+):
+    program = Stubborn(client, {0: thread_ends_at}, is_bulk)
+    leased_at, failures = await stop_beside_another_job(client, program, stop_at=stop_at, job_ends_at=job_ends_at)
+    assert (leased_at, failures) == (pytest.approx(expected, abs=1), 1)
+
+
+@each_kind
+@pytest.mark.parametrize("grace_seconds", [0, 8])
+@with_memory_node
+async def test_after_the_grace_period_a_lock_lasts_until_the_other_jobs_have_cleaned_up(client, is_bulk, grace_seconds):
+    program = Stubborn(client, {0: 100}, is_bulk, grace_seconds=grace_seconds)
+    leased_at, _ = await stop_beside_another_job(client, program, stop_at=30, job_ends_at=90, cleanup_seconds=3)
+    assert leased_at == pytest.approx(30 + grace_seconds + 3, abs=1)
+
+
+@each_kind
+@pytest.mark.parametrize("grace_seconds", [0, 20])
+@with_memory_node
+async def test_a_worker_that_has_only_locks_stops_at_once(client, is_bulk, grace_seconds):
+    await client.define_queue(QUEUE, GROUP_LOCK)
+    await send(client, *"abcd")
+    program = Stubborn(client, dict.fromkeys(range(4), 100), is_bulk, concurrency=4, grace_seconds=grace_seconds)
+    async with at_work(program.worker):
+        await asyncio.sleep(70)
+        assert (await client.stats(QUEUE))["leased"] == 4
+    assert now() < 70.5
+    await asyncio.sleep(1)
+    assert (await client.stats(QUEUE))["ready"] == 4
+    await asyncio.sleep(100)
+
+
+@each_kind
+@with_memory_node
+async def test_the_lock_of_a_lone_attempt_does_not_delay_the_stop(client, is_bulk):
+    await client.define_queue(QUEUE, GROUP_LOCK)
+    await send(client, "ada")
+    await crash(client, 2)
+    await client.enqueue("other", [NewMessage(body=0)])
+    program = Stubborn(client, {0: 100}, is_bulk, failures=2, retries=1, dead_letter_queue="dead")
+
+    @program.worker.handler("other")
+    async def other(_body: int) -> None:
+        await asyncio.sleep(1)  # so the suspect is released, and leased again
+
+    async with at_work(program.worker):
+        await asyncio.sleep(40)
+        stopped_at = now()
+    assert now() < stopped_at + 0.5
     await asyncio.sleep(100)
 
 

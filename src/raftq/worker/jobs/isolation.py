@@ -149,6 +149,8 @@ class Isolation:
         self._stopping = stopping
         self._has_running_calls = has_running_calls
         self._kept_locks = kept_locks
+        #: The number of released deliveries that stay in hand while their message is leased again and handled.
+        self.released_suspects = 0
         self._withdrawals: set[asyncio.Task[None]] = set()
         self._loop = asyncio.get_running_loop()
         #: The turn that stops all queues.
@@ -203,13 +205,20 @@ class Isolation:
                 await delivery.release()
                 if await self._wait_for_other_jobs(delivery, closing):
                     self._remember(job, "alone")  # release it only once, since the lease may return another message
-                    await lease_again()
+                    await self._lease_again(lease_again)
                 return "released"
             if await self._wait_for_other_jobs(delivery, closing):
                 return await self._run_alone(job)
         finally:
             self._end(turn)
         return await self._release_until_next_round(job)
+
+    async def _lease_again(self, lease_again: Callable[[], Awaitable[None]]) -> None:
+        self.released_suspects += 1
+        try:
+            await lease_again()
+        finally:
+            self.released_suspects -= 1
 
     async def treatment(self, job: Work) -> poison.Treatment:
         delivery = job.delivery

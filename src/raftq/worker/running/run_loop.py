@@ -183,7 +183,7 @@ class WorkerRun:
         self.stopping = asyncio.Event()
         #: Called once a handler process has imported files that have changed since the worker started.
         self.on_code_change: Callable[[], None] = lambda: None
-        self._kept_locks = KeptLocks(self.stopping)
+        self._kept_locks = KeptLocks(self.stopping, self._count_jobs)
         self._isolation = Isolation(self._consumers, counts, self._has_running_calls, self.stopping, self._kept_locks)
         self._was_told_to_stop = False
         #: While an `on_stop` hook runs: its timeout, which only a repeated `stop` starts.
@@ -636,6 +636,10 @@ class WorkerRun:
         # An earlier failure may have been a crash of the worker. If so, the attempt runs without other jobs.
         lease_again = None if is_alone else partial(self._lease_and_handle_alone, binding)
         return await self._isolation.handle(Job(handler, delivery, context, on_work_done), lease_again)
+
+    def _count_jobs(self) -> int:
+        """A suspect that was released, and is leased again, is in hand twice."""
+        return self._counts.in_hand.total() - self._isolation.released_suspects
 
     def _has_running_calls(self) -> bool:
         handlers = (handler for binding in self._bindings for handler in binding.handlers)

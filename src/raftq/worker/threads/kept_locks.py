@@ -3,7 +3,8 @@
 Python cannot stop a thread. If the lease ended at the timeout, the queue would start the retry, and then the next job,
 beside that thread. Only a limit of one is a lock. A few calls that hang would use up a higher limit.
 
-Such a job holds no slot. Its failure is settled when the wait is over.
+Such a job holds no slot. Its failure is settled when the wait is over. A worker that stops keeps its locks while it
+waits for other jobs anyway, but never waits for a lock alone.
 """
 
 import asyncio
@@ -26,10 +27,16 @@ _log = Log("raftq.worker")
 
 
 class KeptLocks:
-    """The leases of a worker that wait for timed-out threads."""
+    """The leases of a worker that wait for timed-out threads.
 
-    def __init__(self, stopping: asyncio.Event) -> None:
+    count_jobs: returns the number of the worker's unsettled deliveries, including those that keep a lock.
+    """
+
+    def __init__(self, stopping: asyncio.Event, count_jobs: Callable[[], int]) -> None:
         self._stopping = stopping
+        self._count_jobs = count_jobs
+        #: Set for all locks at once, since the settlement of one would look like another job to the rest.
+        self._ending = asyncio.Event()
         #: The task that waits for the threads of a call -> the leases that it keeps.
         self._waits: dict[asyncio.Task[None], list[Lease]] = {}
 
@@ -47,7 +54,7 @@ class KeptLocks:
         Their deliveries must go through `wait_for_threads` before they are settled.
         """
         locks = [delivery for delivery in deliveries if _holds_lock(delivery, settings)]
-        if not locks or not still_runs() or self._stopping.is_set():
+        if not locks or not still_runs():
             return False
 
         kept = list(map(lease_of, locks))
@@ -75,20 +82,35 @@ class KeptLocks:
         while still_runs() and any(lease.keeper.is_held(lease) for lease in kept):
             seconds = now() - began
             seconds_left = leases.CANCELLED_SECONDS_MAX - seconds
-            if seconds_left <= 0 or self._stopping.is_set():
+            if seconds_left <= 0 or self._is_worker_ending():
                 _log.error("%s still runs with %s, but gives up its lock: other jobs may run beside it", name, subject)
                 return
 
+            if self._stopping.is_set():
+                event = self._ending
+                check_seconds = CHECK_SECONDS
+            else:
+                event = self._stopping
+                check_seconds = min(max(seconds / 20, CHECK_SECONDS), CHECK_SECONDS_MAX)
             with suppress(TimeoutError):
-                async with asyncio.timeout(min(max(seconds / 20, CHECK_SECONDS), CHECK_SECONDS_MAX, seconds_left)):
-                    await self._stopping.wait()
+                async with asyncio.timeout(min(check_seconds, seconds_left)):
+                    await event.wait()
+
+    def _is_worker_ending(self) -> bool:
+        if self._stopping.is_set() and self._count_jobs() <= sum(map(len, self._waits.values())):
+            self._ending.set()
+        return self._ending.is_set()
 
 
 async def wait_for_threads(delivery: Delivery) -> None:
     """Wait while the delivery keeps its lock. If its message was cancelled meanwhile, its lease is then lost."""
     wait = job_of(delivery).kept_lock
     assert wait is not None
-    await asyncio.wait([wait])  # unlike `await`, a cancellation leaves the wait to the call's other messages
+    try:
+        await asyncio.wait([wait])  # unlike `await`, a cancellation leaves the wait to the call's other messages
+    except asyncio.CancelledError:  # the grace period is over, but the worker still waits for other jobs to clean up
+        await asyncio.wait([wait])
+        raise
     lease_of(delivery).unshield()
 
 
