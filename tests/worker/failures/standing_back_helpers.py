@@ -69,12 +69,18 @@ class Fleet(AsyncExitStack):
     async def __aenter__(self) -> Self:
         await self.enter_async_context(self.client)
         await self.client.define_queue(QUEUE, self._settings)
-        for number in range(self._count):
-            client = await self.enter_async_context(AsyncClient(URL, transport=self.node, codec=self._codec))
-            self.workers.append(self._worker(client, number))
-            await self.enter_async_context(at_work(self.workers[-1]))
+        for _ in range(self._count):
+            await self.add_worker()
         await asyncio.sleep(1)
         return self
+
+    async def add_worker(self) -> None:
+        client = await self.enter_async_context(AsyncClient(URL, transport=self.node, codec=self._codec))
+        self.workers.append(self._worker(client, len(self.workers)))
+        await self.enter_async_context(at_work(self.workers[-1]))
+
+    async def before_work(self, worker: int, job: int) -> None:
+        self.check(worker, job)
 
     def _worker(self, client: AsyncClient, number: int) -> Worker:
         worker = Worker(client, task_queue=QUEUE, name=f"w{number}", **self._options)
@@ -82,7 +88,7 @@ class Fleet(AsyncExitStack):
         @worker.task(name="work")
         async def work(job: int) -> None:
             self.attempts[job].append((number, now()))
-            self.check(number, job)
+            await self.before_work(number, job)
             await asyncio.sleep(self._seconds)
             self.done[job] = number
 

@@ -23,6 +23,10 @@ class Bank:
         self._stack, self._hangs, self._node, self._ended = stack, hangs, MemoryNode(), threading.Event()
         self.hung, self.done = [], []
 
+    async def send(self, accounts) -> None:
+        async with AsyncClient(URL, transport=self._node) as client:
+            await client.enqueue(QUEUE, [NewMessage(body=each, group=str(each)) for each in accounts])
+
     async def start(self, name: str, **options) -> Worker:
         client = await self._stack.enter_async_context(AsyncClient(URL, transport=self._node))
         worker = Worker(client, name=name, concurrency=1, **options)
@@ -37,7 +41,7 @@ class Bank:
 
         if not self.hung:
             await client.define_queue(QUEUE, {"max_leased_per_group": 1})
-            await client.enqueue(QUEUE, [NewMessage(body=each, group=str(each)) for each in range(GROUPS)])
+            await self.send(range(GROUPS))
         await self._stack.enter_async_context(at_work(worker))
         self._stack.callback(self._ended.set)
         return worker
@@ -55,6 +59,9 @@ async def test_a_worker_whose_calls_hang_locks_only_five_groups_and_is_reported(
         await bank.start("healthy")
         await until(lambda: len(bank.done) == GROUPS - len(bank.hung))
         assert len(bank.hung) == 5
+
+        monkeypatch.setattr(streak, "REPORT_SECONDS", 0)
+        await bank.send(range(GROUPS, GROUPS + 20))
         await until(lambda: 'error="TimeoutError"} 1' in broken.counts.as_text())
 
 

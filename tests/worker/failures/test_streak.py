@@ -1,5 +1,6 @@
 """The rule by which a worker stands back, under any order of events."""
 
+import pytest
 from hypothesis import given, settings, strategies
 
 from raftq.worker.failures.streak import UNREAD, Streak
@@ -102,21 +103,60 @@ def test_a_long_job_in_another_worker_keeps_a_proof_alive() -> None:
         streak.on_look({"1": "leased"}, 0, 0, second)
 
 
-def test_five_locks_begin_a_probation_without_trials_which_only_a_proof_extends() -> None:
+def with_five_locks() -> Streak:
     streak = Streak()
     for number in range(5):
         assert admit(streak, str(number), 0) == "run"
         streak.on_failure(str(number), 0, is_trial=False)
         streak.on_lock(0)
     assert [admit(streak, job_id, 1) for job_id in "ab"] == ["release", "release"]
+    return streak
 
+
+def test_five_locks_begin_a_probation_without_trials_which_only_a_proof_extends() -> None:
+    streak = with_five_locks()
     for second in 2, 3:  # the other worker may hang too, and both would then wait for each other
         streak.on_look({"a": "leased"}, 0, 0, second)
     assert not streak.is_reported(3)
     assert not streak.stands_back(5)
 
-    streak.on_look({"a": "acked"}, 0, 0, 6)
-    assert streak.is_reported(6)
-    assert admit(streak, "c", 6) == "release"
+    streak.on_look({"a": "acked"}, 0, 0, 4)
+    assert admit(streak, "c", 4) == "release"
+    assert streak.stands_back(6)
+
+
+def test_with_five_locks_trials_are_rare_even_for_jobs_that_have_failed_elsewhere() -> None:
+    streak, trials = with_five_locks(), []
+    streak.on_look({"a": "acked"}, 0, 0, 1)
+    for second in range(2, 100):
+        job_id = f"new {second}"
+        if "trial" in [admit(streak, job_id, second, failures) for failures in (0, 1)]:
+            trials.append(second)
+        streak.on_look({job_id: "acked"}, 0, 0, second)
+    assert trials == [5, 35, 65, 95]
+
+
+@pytest.mark.parametrize("has_failed_trial", [False, True])
+def test_a_proof_ends_with_the_fifth_lock_unless_a_trial_has_failed(has_failed_trial: bool) -> None:
+    streak = with_five_locks()
+    streak.on_look({"a": "acked"}, 0, 0, 2)
+    streak.on_failure("c", 2, is_trial=has_failed_trial)
     streak.on_lock_end()
-    assert admit(streak, "c", 6) == "trial"
+    streak.on_look({"b": "acked"}, 0, 0, 3)
+    assert streak.stands_back(3) == has_failed_trial
+
+
+def test_a_worker_that_keeps_releasing_last_attempts_is_reported() -> None:
+    streak = proven()
+    for second in range(40):
+        assert admit(streak, f"new {second}", second, is_last=True) == "release"
+        streak.on_look({f"new {second}": "acked"}, 0, 0, second)
+        assert streak.is_reported(second) == (second >= 30)
+
+
+def test_one_release_of_a_last_attempt_is_not_reported() -> None:
+    streak = proven()
+    assert admit(streak, "a", 0, is_last=True) == "release"
+    streak.on_look({"a": "acked"}, 0, 0, 1)
+    assert streak.stands_back(100)
+    assert not streak.is_reported(100)

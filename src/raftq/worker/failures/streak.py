@@ -10,7 +10,8 @@ worker may just have succeeded first, so all other jobs run until a trial has fa
 unstarted, except for one now and then, and any that has failed elsewhere since its release, and may need this worker.
 
 A job whose timed-out thread keeps a lock cannot succeed elsewhere. So a worker with several such locks stands back on
-*probation*, in which the jobs that it releases can give the proof. It runs no trial, which could take another lock.
+*probation*, in which the jobs that it releases can give the proof. Its trials are rare, since each could take another
+lock. Those jobs have never failed here, so without a failed trial, their proof lasts only as long as the locks.
 
 This module performs no I/O, and reads no clock.
 """
@@ -35,6 +36,8 @@ PROBATION_SECONDS = 5.0
 #: The interval between two trials doubles each time, within these bounds.
 TRIAL_SECONDS_MIN = 1.0
 TRIAL_SECONDS_MAX = 30.0
+#: A worker that has released jobs for this long is reported without a failed trial. It may get only last attempts.
+REPORT_SECONDS = 30.0
 
 #: Stands for a queue's losses before they were read. A job with this value proves nothing by being gone.
 UNREAD = -math.inf
@@ -67,12 +70,16 @@ class Streak:
         self._next_trial_at = -math.inf
         self._trial_seconds = TRIAL_SECONDS_MIN
         self._has_failed_trial = False
+        #: The first and the last release since the proof began.
+        self._first_release_at = math.inf
+        self._last_release_at = -math.inf
 
     def stands_back(self, now: float) -> bool:
         return now < self._proven_until or now < self._probation_until
 
     def is_reported(self, now: float) -> bool:
-        return now < self._proven_until and (self._has_failed_trial or self._locks >= LOCKS_MIN)
+        has_lasted = self._last_release_at - self._first_release_at >= REPORT_SECONDS
+        return now < self._proven_until and (self._has_failed_trial or has_lasted)
 
     @property
     def needs_looks(self) -> bool:
@@ -90,17 +97,25 @@ class Streak:
             self._forget(job_id)  # an ack from this worker would prove nothing
             return "run"
 
-        has_failed_elsewhere = failures > self._released.get(job_id, failures)
-        wants_trial = has_failed_elsewhere or now >= self._next_trial_at
-        is_risky = is_last_attempt or self._locks >= LOCKS_MIN
-        if wants_trial and not is_risky:
-            if self._has_failed_trial:
+        has_many_locks = self._locks >= LOCKS_MIN
+        if has_many_locks:
+            wants_trial = now >= max(self._next_trial_at, self._probation_until)
+        else:
+            has_failed_elsewhere = failures > self._released.get(job_id, failures)
+            wants_trial = has_failed_elsewhere or now >= self._next_trial_at
+
+        if wants_trial and not is_last_attempt:
+            if has_many_locks:
+                self._next_trial_at = now + TRIAL_SECONDS_MAX
+            elif self._has_failed_trial:
                 self._next_trial_at = now + self._trial_seconds
                 self._trial_seconds = min(2 * self._trial_seconds, TRIAL_SECONDS_MAX)
             self._forget(job_id)
             return "trial"
 
         self._proven_until = min(self._proven_until, now + RELEASE_SECONDS)
+        self._first_release_at = min(self._first_release_at, now)
+        self._last_release_at = now
         self._released.setdefault(job_id, failures)
         self.remember(job_id, losses)
         return "release"
@@ -121,6 +136,10 @@ class Streak:
 
     def on_lock_end(self) -> None:
         self._locks -= 1
+        if self._locks == LOCKS_MIN - 1 and not self._has_failed_trial:
+            self._proven_until = self._probation_until = self._next_trial_at = -math.inf
+            for job_id in list(self._released):
+                self._forget(job_id)
 
     def sample(self, count: int) -> list[str]:
         """Return up to twice `count` jobs. Other workers have probably taken the oldest, and take the newest next."""
@@ -131,6 +150,9 @@ class Streak:
         states = {job_id: state for job_id, state in states.items() if job_id in self._jobs}
         gone = [self._jobs[job_id] for job_id, state in states.items() if state == "unknown"]
         leased = {job_id for job_id, state in states.items() if state == "leased"}
+
+        if now >= self._proven_until:
+            self._first_release_at = math.inf
 
         is_proven = "acked" in states.values() or _exceeds_losses(gone, losses_after)
         is_held_elsewhere = now < self._proven_until and not leased.isdisjoint(self._leased)  # a long job
