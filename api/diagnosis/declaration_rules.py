@@ -116,6 +116,8 @@ def _conflicting_settings(wait: Wait, info: QueueInfo) -> dict[str, bool | int |
     seconds = wait.declared.get("rate_seconds", RATE_MS / 1000)
     shares_window = "rate_limit" in wait.declared and "group_rate" in info.options
     if shares_window and seconds != info.options.get("rate_ms", RATE_MS) / 1000:
+        # With only the new window, an older count would become an operator's value.
+        changes["rate_limit"] = wait.declared["rate_limit"]
         changes["rate_seconds"] = seconds
     return changes
 

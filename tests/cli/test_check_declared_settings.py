@@ -93,6 +93,16 @@ async def test_what_the_worker_will_set_or_an_operator_has_tightened_is_no_findi
     assert await check(**declared) == (0, [])
 
 
+async def test_the_advice_for_a_shared_window_also_replaces_the_count_of_the_older_release(
+    client: AsyncClient, check: Any
+) -> None:
+    await client.define_queue("ledger", {"max_leased_per_group": 1, "group_rate_limit": 1, "rate_seconds": 65})
+    await internals.declare_settings(client, "ledger", {"rate_limit": 5, "rate_seconds": 65})
+
+    _, [text] = await check(**RATE)
+    assert text.endswith("would stay. To follow the code: raftq queues set ledger --rate-limit 10 --rate-seconds 60")
+
+
 async def test_leases_before_the_first_limit_per_group_are_a_warning(client: AsyncClient, check: Any) -> None:
     await client.queue("ledger").enqueue({}, attributes={"kind": "post"})
     await client.lease("ledger", lease_seconds=900)

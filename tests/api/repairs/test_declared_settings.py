@@ -44,6 +44,17 @@ async def test_an_undo_restores_the_protection_and_leaves_it_to_the_code(
     assert await limits(library) == NEW
 
 
+async def test_a_restored_setting_can_be_removed_since_no_worker_of_the_copy_needs_it(
+    cluster: Cluster, library: AsyncClient
+) -> None:
+    await prepare(cluster, library)
+    await library._declare_settings("jobs", NEW)
+    await purge(cluster, "DELETE")
+
+    await library.undelete_queue("jobs")
+    assert (await library.change_queue("jobs", {"max_leased": None}))["max_leased"] is None
+
+
 async def test_a_worker_that_declares_during_an_undo_gets_its_values(
     cluster: Cluster, library: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -104,7 +104,7 @@ def _conflicts(
         is_looser = present and (present * seconds, present) < (count * actual_seconds, count)
         effect = "so the present rate would stay. To follow the code" if is_looser else waits
         text = f"{rate}, but the queue's group_rate_limit has a window of {actual_seconds:g} s, {effect}"
-        yield text, {"rate_seconds": f"{seconds:g}"}
+        yield text, {"rate_limit": str(count), "rate_seconds": f"{seconds:g}"}
 
 
 async def _warn_of_leases(report: QueueReport, sources: Sources) -> None:
