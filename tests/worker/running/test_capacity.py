@@ -202,6 +202,7 @@ async def test_after_an_error_or_a_hang_the_last_number_stays_and_a_shutdown_doe
         stopped_at = now()
     assert now() - stopped_at < 1.5
     assert caplog.text.count(f"the capacity for jobs stays {before or 0}, since capacity") == 1
+    assert ("not called again until it returns: restart this worker" in caplog.text) == (fault is NotImplemented)
 
 
 @each_kind

@@ -24,6 +24,8 @@ POLL_SECONDS = 1.0
 #: A call that takes longer seems to hang. No further call for its queue begins until it has ended.
 HANG_SECONDS = 10.0
 
+_HANG_HELP = ". It is not called again until it returns: restart this worker, and give the function's calls timeouts"
+
 _log = Log("raftq.worker")
 
 
@@ -123,7 +125,7 @@ class Capacity:
         call = asyncio.create_task(self._call(queue, sum(slots.running for slots in bindings), threads))
         try:
             while not (await asyncio.wait([call], timeout=HANG_SECONDS))[0]:
-                self._warn(queue, "does not return", "")
+                self._warn(queue, "does not return", _HANG_HELP)
         finally:
             call.cancel()
 
