@@ -27,7 +27,7 @@ from raftq.api.diagnosis.cause_types import (
 )
 from raftq.api.diagnosis.worker_reports import WorkerReports
 from raftq.api.http import identifiers
-from raftq.api.trackers.failing_workers import FailingHandler
+from raftq.api.trackers.failing_workers import FailingHandler, LockReport
 from raftq.queues.views.trackers.failure_shares import QueueShares
 from raftq.queues.views.trackers.failure_streaks import (
     QUEUE_IDLE_MS,
@@ -134,6 +134,23 @@ def add_reports(key: str, outages: Sequence[Finding], reports: WorkerReports, no
             details=f" Jobs of {names} fail there too." * bool(names),
         )
     return list(findings.values())
+
+
+def find_kept_locks(key: str, reports: Mapping[str, LockReport], now_ms: int) -> list[Finding]:
+    return [
+        make_finding(
+            "kept-lock",
+            key,
+            report.since_ms,
+            queue=identifiers.queue_name(key),
+            worker=worker,
+            locks=format_count(report.locks, "lock", "locks"),
+            handler=shorten(report.name),
+            since=format_time(report.since_ms, now_ms),
+            timeout=f": {shorten(report.error)}" if report.error else "",
+        )
+        for worker, report in reports.items()
+    ]
 
 
 def _who(worker: str, count: int) -> str:

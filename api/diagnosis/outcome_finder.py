@@ -13,7 +13,7 @@ from raftq.api.diagnosis.cause_types import Finding
 from raftq.api.diagnosis.failure_rules import FailureFacts
 from raftq.api.diagnosis.incident_rules import IncidentFacts
 from raftq.api.diagnosis.peer_discards import query_discards
-from raftq.api.diagnosis.worker_reports import WorkerReports, query_worker_reports
+from raftq.api.diagnosis.worker_reports import AllReports, query_worker_reports
 from raftq.api.interfaces import Node
 from raftq.api.state.incremental_scans import Scanner
 from raftq.api.trackers.consumer_records import ConsumerTracker
@@ -52,7 +52,7 @@ class OutcomeFinder:
         """
         reports = await query_worker_reports(self._node, self._consumers.failing)
         if keys is None:
-            keys = list(dict.fromkeys([*self._suspect_queues(), *reports]))
+            keys = list(dict.fromkeys([*self._suspect_queues(), *reports.failing, *reports.locks]))
         keys = [key for key in keys if not is_consumer_register(key)]
         findings = await self._scanner.map_in_steps(keys, partial(self._judge_jobs, reports, {}), _STREAKS_PER_STEP)
         if not findings:
@@ -64,7 +64,7 @@ class OutcomeFinder:
         return await self._scanner.map_in_steps(keys, judge, _STREAKS_PER_STEP)
 
     def _judge_jobs(
-        self, all_reports: Mapping[str, WorkerReports], applications: Mapping[str, Application], keys: Sequence[str]
+        self, all_reports: AllReports, applications: Mapping[str, Application], keys: Sequence[str]
     ) -> list[Finding]:
         view = FailureReads(self._node.replica.stale())
         now_ms = self._node.replica.wall_ms()
@@ -72,7 +72,7 @@ class OutcomeFinder:
         findings: list[Finding] = []
         for key in keys:
             application = applications.get(key, Application())
-            reports = failure_rules.credible_reports(all_reports.get(key, {}), incidents.shares(key))
+            reports = failure_rules.credible_reports(all_reports.failing.get(key, {}), incidents.shares(key))
             outages: list[Finding] = []
             if (streaks := view.failure_streaks().get(key)) is not None:
                 reason = partial(view.failure_reason, key)
@@ -81,6 +81,7 @@ class OutcomeFinder:
                 facts = FailureFacts(streaks, now_ms, view.waiting_count(key), reason, application, handlers, late)
                 outages = failure_rules.find(facts, reports)
             findings += failure_rules.add_reports(key, outages, reports, now_ms)
+            findings += failure_rules.find_kept_locks(key, all_reports.locks.get(key, {}), now_ms)
             findings += incident_rules.find(incidents, IncidentFacts(key, now_ms, application, outages, reports))
         return findings
 

@@ -1,4 +1,6 @@
-"""Tracks, for `raftq why`, the workers whose lease requests to this node name handlers that fail only there."""
+"""Tracks, for `raftq why`, the workers whose lease requests to this node name handlers that fail only there,
+or locks that they keep for timed-out jobs.
+"""
 
 from collections.abc import Iterator
 from typing import Final, NamedTuple
@@ -10,10 +12,10 @@ import msgspec
 PEER_CALL: Final = "failing-workers"
 #: A report counts for this long after the last request that has carried it.
 _LINGER_MS: Final = 60_000
-#: Maximum number of reports over all queues, of characters in a header, and of handlers in it.
+#: Maximum number of reports over all queues, of characters in a header, and of items in it.
 _REPORTS_MAX: Final = 200
 _CHARACTERS_MAX: Final = 2048
-_HANDLERS_MAX: Final = 3
+_ITEMS_MAX: Final = 4
 _DIGITS_MAX: Final = 13
 
 
@@ -26,6 +28,15 @@ class FailingHandler(NamedTuple):
     error: str
 
 
+class LockReport(NamedTuple):
+    """All fields but `locks` describe the oldest lock."""
+
+    name: str
+    locks: int
+    since_ms: int
+    error: str
+
+
 class FailureReport(msgspec.Struct, gc=False):
     queue: str
     worker: str
@@ -34,15 +45,21 @@ class FailureReport(msgspec.Struct, gc=False):
     header: str
 
     def handlers(self) -> Iterator[FailingHandler]:
-        """Yield the valid items of the header."""
-        for item in self.header.split(",")[:_HANDLERS_MAX]:
+        for name, (failures, since_ms, last_ms), error in self._items("failures", "since", "last"):
+            yield FailingHandler(name, failures, min(since_ms, self.at_ms), min(last_ms, self.at_ms), error)
+
+    def locks(self) -> LockReport | None:
+        for name, (count, since_ms), error in self._items("locks", "since"):
+            return LockReport(name, count, min(since_ms, self.at_ms), error)
+        return None
+
+    def _items(self, *names: str) -> Iterator[tuple[str, list[int], str]]:
+        """Yield the handler, these numbers and the error of each item that has them."""
+        for item in self.header.split(",")[:_ITEMS_MAX]:
             fields = dict(parse_qsl(item.strip()))
-            numbers = [fields.get(name, "") for name in ("failures", "since", "last")]
+            numbers = [fields.get(name, "") for name in names]
             if "handler" in fields and all(text.isdecimal() and len(text) <= _DIGITS_MAX for text in numbers):
-                failures, since_ms, last_ms = map(int, numbers)
-                since_ms = min(since_ms, self.at_ms)
-                last_ms = min(last_ms, self.at_ms)
-                yield FailingHandler(fields["handler"], failures, since_ms, last_ms, fields.get("error", ""))
+                yield fields["handler"], list(map(int, numbers)), fields.get("error", "")
 
 
 class FailingWorkers:

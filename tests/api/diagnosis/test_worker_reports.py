@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings, strategies
 
 from raftq.api.trackers.failing_workers import FailingWorkers, FailureReport
-from raftq.client.connection.worker_identity import FailingHandler, with_failing
+from raftq.client.connection.worker_identity import FailingHandler, LockReport, with_failing, with_locks
 from tests.api.conftest import Client, Serve
 from tests.api.observed_machine import restart
 from tests.api.token_helpers import bearer
@@ -59,6 +59,33 @@ async def test_a_report_names_the_worker_its_handlers_and_the_error_until_it_is_
 
     await report(client)
     assert await blamed(client) == []
+
+
+@pytest.mark.parametrize("locks_first", [False, True])
+async def test_locks_and_failing_handlers_share_the_header(client: Client, locks_first: bool) -> None:
+    locks = LockReport("post", 20, client.replica.wall_ms(), "it took longer than timeout_seconds=1")
+    handlers = [failing(client, name) for name in "abc"]
+    headers = {"Raftq-Worker": "w"}
+    if locks_first:
+        headers = with_failing(with_locks(headers, locks), handlers)
+    else:
+        headers = with_locks(with_failing(headers, handlers), locks)
+    assert with_locks(headers, None) == with_failing({"Raftq-Worker": "w"}, handlers)
+    assert with_failing(headers, []) == with_locks({"Raftq-Worker": "w"}, locks)
+
+    await client("PUT", "/v1/queues/jobs", {})
+    await client("POST", "/v1/queues/jobs/lease", {}, headers=headers)
+    causes = {cause["type"]: cause["text"] for cause in (await client("GET", "/v1/causes")).json["causes"]}
+    assert "Jobs of `b` and `c` fail there too" in causes["failing-worker"]
+    assert causes["kept-lock"] == (
+        "`w` keeps 20 locks of `jobs` for jobs that have timed out, but still run. The oldest, of `post`, timed out at "
+        "22:13 UTC: it took longer than timeout_seconds=1."
+    )
+
+    client.node.tokens_required = True
+    redacted = (await client("GET", CAUSES, headers=bearer(client, "produce:jobs"))).json["causes"]
+    assert "kept-lock" in str(redacted)
+    assert "post" not in str(redacted)
 
 
 async def test_the_report_of_a_stopped_worker_ends_after_a_minute(client: Client) -> None:
@@ -117,7 +144,10 @@ async def test_an_outage_of_the_whole_queue_comes_before_a_report(client: Client
     assert [cause["type"] for cause in await blamed(client)] == ["failing-queue"]
 
 
-@pytest.mark.parametrize("header", ["x", ",,", "handler=a", "handler=a&failures=-1&since=0&last=0", "%ff=%", "é"])
+@pytest.mark.parametrize(
+    "header",
+    ["x", ",,", "handler=a", "handler=a&failures=-1&since=0&last=0", "%ff=%", "é", "locks=x&since=0&handler=a"],
+)
 async def test_an_invalid_header_is_ignored(client: Client, header: str) -> None:
     await client("PUT", "/v1/queues/jobs", {})
     assert (await client("POST", "/v1/queues/jobs/lease", {}, headers={"Rq-Failing": header})).status == 200

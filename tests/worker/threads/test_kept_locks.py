@@ -314,6 +314,40 @@ async def test_a_stopping_worker_fails_the_job_at_once(client, is_bulk):
     await asyncio.sleep(100)
 
 
+@each_kind
+@pytest.mark.parametrize(("limits", "count"), [(GROUP_LOCK, 2), ({"max_leased": 1}, 1)])
+@with_memory_node
+async def test_the_diagnosis_names_the_worker_the_handler_and_the_timeout_of_locks(client, is_bulk, limits, count):
+    await client.define_queue(QUEUE, limits)
+    await send(client, "ada", "bob", "ada")
+    program = Stubborn(client, dict.fromkeys(range(count), 60), is_bulk, concurrency=2)
+    async with at_work(program.worker):
+        await asyncio.sleep(50)
+        causes = await client.causes(QUEUE)
+        [cause] = [cause for cause in causes if cause.type == "kept-lock"]
+        assert cause.text.startswith(f"`{cause.worker}` keeps {count} lock")
+        assert f"`{'many' if is_bulk else 'one'}`" in cause.text
+        assert "timeout_seconds=10" in cause.text
+        assert all("is a lock" in cause.help for cause in causes if cause.type == "lease-limit")
+
+        await asyncio.sleep(40)
+        assert "kept-lock" not in [cause.type for cause in await client.causes(QUEUE)]
+
+
+@with_memory_node
+async def test_a_cancelled_job_that_outlasts_its_progress_timeout_keeps_its_lock(client):
+    await client.define_queue(QUEUE, GROUP_LOCK)
+    [first, _] = await send(client, "ada", "ada")
+    program = Stubborn(client, {0: 60}, timeout_seconds=None, progress_timeout_seconds=10)
+    async with at_work(program.worker):
+        await asyncio.sleep(8)
+        await client.cancel_message(QUEUE, first)
+        await asyncio.sleep(40)
+        assert any("progress_timeout_seconds=10" in cause.text for cause in await client.causes(QUEUE))
+        await asyncio.sleep(20)
+    assert program.starts(1) == [pytest.approx(60, abs=1)]
+
+
 async def stop_beside_another_job(client, program, *, stop_at, job_ends_at, cleanup_seconds=0):
     """Stop the program's worker while it has a job of another queue. Return when a second worker has got a message."""
 

@@ -13,10 +13,12 @@ from raftq.client.connection.worker_identity import (
     RELEASE_HEADER,
     WORKER_HEADER,
     FailingHandler,
+    LockReport,
     process_name,
     with_failing,
     with_handler,
     with_kinds,
+    with_locks,
 )
 from raftq.requests import PREFER_JSON_TEXT
 
@@ -76,6 +78,11 @@ class RequestHeaders:
         """Name these handlers, and no others, in the queue's further lease requests."""
         path = f"/v1/queues/{queue}/lease"
         self._lease_headers[path] = Headers(with_failing(self._lease_headers.get(path, self.with_body), handlers))
+
+    def report_locks(self, queue: str, report: LockReport | None) -> None:
+        """Name these locks, and no others, in the queue's further lease requests."""
+        path = f"/v1/queues/{queue}/lease"
+        self._lease_headers[path] = Headers(with_locks(self._lease_headers.get(path, self.with_body), report))
 
     def release_for(self, queue: str) -> str | None:
         """Return the release that the lease requests for this queue name."""

@@ -26,6 +26,7 @@ _HANDLER_CHARACTERS_MAX: Final = 64
 _KINDS_CHARACTERS_MAX: Final = 2048
 _FAILING_CHARACTERS_MAX: Final = 2048
 _FAILING_HANDLERS_MAX: Final = 3
+_LOCKS_PREFIX: Final = "locks="
 #: Limits the name and the error of a failing handler.
 _TEXT_CHARACTERS_MAX: Final = 200
 
@@ -39,6 +40,16 @@ class FailingHandler(NamedTuple):
     since_ms: int
     last_ms: int
     #: The reason of the last failure.
+    error: str
+
+
+class LockReport(NamedTuple):
+    """The locks that a worker keeps in one queue for timed-out jobs. All fields but `locks` describe the oldest."""
+
+    name: str
+    locks: int
+    since_ms: int
+    #: The text of its `TimeoutError`.
     error: str
 
 
@@ -89,12 +100,31 @@ def with_kinds(headers: Mapping[str, str], handlers: Mapping[str, str]) -> dict[
 
 def with_failing(headers: Mapping[str, str], handlers: Iterable[FailingHandler]) -> dict[str, str]:
     """Return a worker's headers for the leases of a queue in which these handlers fail. They replace earlier ones."""
-    items = []
+    items = [item for item in _failing_items(headers) if item.startswith(_LOCKS_PREFIX)]
     for handler in sorted(handlers, key=attrgetter("failures"), reverse=True)[:_FAILING_HANDLERS_MAX]:
         fields = {"failures": handler.failures, "since": handler.since_ms, "last": handler.last_ms}
-        texts = {"handler": handler.name[:_TEXT_CHARACTERS_MAX], "error": handler.error[:_TEXT_CHARACTERS_MAX]}
-        items.append(urlencode({**fields, **texts}, errors="replace"))
+        items.append(_failing_item(fields, handler.name, handler.error))
+    return _with_failing_items(headers, items)
 
+
+def with_locks(headers: Mapping[str, str], report: LockReport | None) -> dict[str, str]:
+    """Return a worker's headers for the leases of a queue in which it keeps these locks. They replace earlier ones."""
+    items = [item for item in _failing_items(headers) if not item.startswith(_LOCKS_PREFIX)]
+    if report is not None:
+        items.insert(0, _failing_item({"locks": report.locks, "since": report.since_ms}, report.name, report.error))
+    return _with_failing_items(headers, items)
+
+
+def _failing_item(numbers: Mapping[str, int], name: str, error: str) -> str:
+    texts = {"handler": name[:_TEXT_CHARACTERS_MAX], "error": error[:_TEXT_CHARACTERS_MAX]}
+    return urlencode({**numbers, **texts}, errors="replace")
+
+
+def _failing_items(headers: Mapping[str, str]) -> list[str]:
+    return [item for item in headers.get(_FAILING_HEADER, "").split(",") if item]
+
+
+def _with_failing_items(headers: Mapping[str, str], items: list[str]) -> dict[str, str]:
     changed = {name: value for name, value in headers.items() if name != _FAILING_HEADER}
     if items:
         changed[_FAILING_HEADER] = ",".join(items)[:_FAILING_CHARACTERS_MAX]

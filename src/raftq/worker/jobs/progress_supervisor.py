@@ -62,6 +62,7 @@ class ProgressSupervisor(CallSupervisor):
 
     @override
     def _timeout_error(self) -> TimeoutError:
-        if not self._has_stalled:
+        is_in_time = failed_frames.job_time() < self._started_at + self._timeout_seconds  # as after a cancellation
+        if not self._has_stalled and not is_in_time:
             return super()._timeout_error()
         return TimeoutError(f"it made no progress for progress_timeout_seconds={self._work.progress_timeout_seconds:g}")

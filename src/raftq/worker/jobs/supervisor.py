@@ -242,7 +242,9 @@ class CallSupervisor:
         for delivery in deliveries:
             delivery.revoke()  # the threads must not act on their messages while the settings are read
         settings = await self._settings_for_locks()
-        self.is_abandoned = context.kept_locks.keep(self._work.name, deliveries, settings, still_runs)
+        self.is_abandoned = context.kept_locks.keep(
+            context.client, self._work.name, deliveries, settings, still_runs, self._timeout_error()
+        )
 
     async def _settings_for_locks(self) -> Mapping[str, Any]:
         """Return the queue's settings. If they could never be read, any lease may be a lock.

@@ -8,11 +8,15 @@ waits for other jobs anyway, but never waits for a lock alone.
 """
 
 import asyncio
+import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import Context
 from typing import Any
 
+from raftq.client import internals
+from raftq.client.client import AsyncClient
+from raftq.client.connection.worker_identity import LockReport
 from raftq.client.consuming import leases
 from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.consuming.lease import Lease
@@ -39,6 +43,8 @@ class KeptLocks:
         self._ending = asyncio.Event()
         #: The task that waits for the threads of a call -> the leases that it keeps.
         self._waits: dict[asyncio.Task[None], list[Lease]] = {}
+        #: By client and queue: the report of each of these tasks. The oldest is first.
+        self._reports: dict[tuple[AsyncClient, str], dict[asyncio.Task[None], LockReport]] = {}
 
     def __len__(self) -> int:
         return sum(lease.keeper.is_held(lease) for kept in self._waits.values() for lease in kept)
@@ -47,7 +53,13 @@ class KeptLocks:
         return any(lease in kept for kept in self._waits.values())
 
     def keep(
-        self, name: str, deliveries: Sequence[Delivery], settings: Mapping[str, Any], still_runs: Callable[[], bool]
+        self,
+        client: AsyncClient,
+        name: str,
+        deliveries: Sequence[Delivery],
+        settings: Mapping[str, Any],
+        still_runs: Callable[[], bool],
+        timeout: TimeoutError,
     ) -> bool:
         """Keep those leases of a timed-out call that are locks, and return whether there are any.
 
@@ -69,12 +81,31 @@ class KeptLocks:
         wait = asyncio.create_task(self._wait(name, subject, kept, still_runs), context=Context())
         self._waits[wait] = kept
         wait.add_done_callback(self._waits.pop)
+        error = str(timeout) if internals.codec_of(client) is None else ""  # a codec hides each failure's reason
+        self._report(client, locks[0].queue, wait, LockReport(name, len(kept), time.time_ns() // 1_000_000, error))
 
         for delivery, lease in zip(locks, kept, strict=True):
             job_of(delivery).kept_lock = wait
             lease.shield()  # a cancellation of the message must not end the lease either
             lease.limit_guard(leases.CANCELLED_SECONDS_MAX)
         return True
+
+    def _report(self, client: AsyncClient, queue: str, wait: asyncio.Task[None], report: LockReport) -> None:
+        """Name the locks in the queue's lease requests until `wait` is done. The nodes see no failure before then."""
+        reports = self._reports.setdefault((client, queue), {})
+
+        def update_header() -> None:
+            oldest = next(iter(reports.values()), None)
+            count = sum(each.locks for each in reports.values())
+            internals.headers_of(client).report_locks(queue, oldest and oldest._replace(locks=count))
+
+        def withdraw(_wait: object) -> None:
+            del reports[wait]
+            update_header()
+
+        reports[wait] = report
+        update_header()
+        wait.add_done_callback(withdraw)
 
     async def _wait(self, name: str, subject: str, kept: list[Lease], still_runs: Callable[[], bool]) -> None:
         now = asyncio.get_running_loop().time
