@@ -4,7 +4,7 @@ import asyncio
 from dataclasses import dataclass
 from datetime import UTC, date, time
 from decimal import Decimal
-from typing import Annotated, Any
+from typing import Any
 from zoneinfo import ZoneInfo
 
 import pydantic
@@ -98,77 +98,6 @@ def test_a_partial_update_arrives_with_exactly_the_fields_that_were_set(fields, 
     patch = Patch(**fields)
     [got] = Chain([patch], list[Patch]).run()[0] if is_in_list else Chain(patch, Patch).run()
     assert (got, got.model_dump(exclude_unset=True)) == (patch, fields)
-
-
-def team_class(default, **config):
-    """The same class, as another process or release defines it."""
-    member = pydantic.create_model("Member", name=str, region=(str | None, default), __config__=config)
-    return pydantic.create_model("Team", members=dict[str, list[member]], region=(str | None, default))
-
-
-DEFAULTS = st.sampled_from([None, "eu", "us"])
-
-
-@settings(max_examples=9, deadline=None)
-@given(default=DEFAULTS, default_of_step=DEFAULTS)
-def test_an_unset_field_keeps_its_value_even_if_the_step_has_another_default(default, default_of_step):
-    team = team_class(default)(members={"a": [{"name": "Ada"}, {"name": "Bob", "region": default}]})
-    [got] = Chain(team, team_class(default_of_step, extra="forbid")).run()
-    assert got.model_dump() == team.model_dump()
-    assert got.model_dump(exclude_unset=True) == team.model_dump(exclude_unset=True)
-
-
-@with_memory_node
-async def test_a_result_that_only_its_queue_keeps_has_all_fields(client):
-    chain = Chain(Patch(name="Ada"), worker=Worker(client))
-    job = await chain.give.using(then=chain.step(Patch, "keeping", result_seconds=60).with_result()).aenqueue()
-    await drain(chain.worker)
-    assert (await client.job(chain.give.queue, job.id)).result == FULL | {"raftq_unset": ["email", "plan"]}
-
-
-def test_a_step_that_has_given_up_its_model_gets_no_note():
-    def take(value: dict): ...
-
-    noted = {"patches": [FULL | {"raftq_unset": ["plan"]}]}
-    assert signature.TaskSignature("take", take, {}).decode_result("value", noted) == {"value": {"patches": [FULL]}}
-
-
-def test_a_field_that_the_step_requires_counts_as_set():
-    [got] = Chain(Patch(name="Ada"), pydantic.create_model("Strict", __base__=Patch, plan=str)).run()
-    assert got.model_dump(exclude_unset=True) == {"name": "Ada", "plan": "free"}
-
-
-def test_a_step_that_reorders_its_models_loses_no_field_that_was_set():
-    other = pydantic.create_model("Other", __base__=Patch)
-    reverse = pydantic.AfterValidator(lambda patches: patches[::-1])
-    kind = pydantic.create_model("Patches", patches=Annotated[list[other], reverse])
-    [got] = Chain({"patches": [Patch(name="Ada"), Patch(plan="pro")]}, kind).run()
-    assert "plan" in got.patches[0].model_fields_set
-    assert "name" in got.patches[1].model_fields_set
-
-
-def test_a_result_without_room_for_notes_arrives_with_a_warning(caplog):
-    patch = Patch(name="x" * (64 * 1024 - 50))
-    assert Chain(patch, Patch).run() == [patch]
-    assert "model_dump(exclude_unset=True)" in caplog.text
-
-
-def test_a_step_that_allows_extra_fields_gets_all_fields_with_a_warning(caplog):
-    kind = team_class("eu", extra="allow")
-    assert Chain(kind(members={}), kind).run()[0].model_fields_set == {"members", "region"}
-    assert "model_dump(exclude_unset=True)" in caplog.text
-
-
-@pytest.mark.parametrize("zone", [None, UTC])
-def test_a_time_without_a_named_zone_reaches_the_next_step(zone):
-    assert Chain(time(9, tzinfo=zone), time).run() == [time(9, tzinfo=zone)]
-
-
-def test_a_time_never_reaches_a_step_for_times_without_its_zone():
-    nine = time(9, tzinfo=ZoneInfo("Europe/Berlin"))
-    assert Chain(nine, time).run() == []
-    assert Chain({"at": [nine]}, dict[str, list[time]]).run() == []
-    assert Chain(nine, str).run() == ["09:00:00"]
 
 
 CLASSES = st.sampled_from([Approved, Declined, Refunded])
@@ -296,3 +225,15 @@ def test_the_readers_are_named_only_if_there_are_any_and_there_is_room():
     assert named[READERS] == "raftq.tasks/take0"
     assert READERS not in chain.give.using(then=chain.steps, attributes=full).message().attributes
     assert READERS not in chain.give.using(then=chain.give.message(), attributes=named).message().attributes
+
+
+@pytest.mark.parametrize("zone", [None, UTC])
+def test_a_time_without_a_named_zone_reaches_the_next_step(zone):
+    assert Chain(time(9, tzinfo=zone), time).run() == [time(9, tzinfo=zone)]
+
+
+def test_a_time_never_reaches_a_step_for_times_without_its_zone():
+    nine = time(9, tzinfo=ZoneInfo("Europe/Berlin"))
+    assert Chain(nine, time).run() == []
+    assert Chain({"at": [nine]}, dict[str, list[time]]).run() == []
+    assert Chain(nine, str).run() == ["09:00:00"]

@@ -22,7 +22,7 @@ from raftq.client.values.losses import (
     holds_bytes,
     reset_attrs_field,
 )
-from raftq.client.values.next_steps import refuse_changes, with_unset_notes
+from raftq.client.values.next_steps import refuse_changes, without_unset_fields
 from raftq.client.values.reading import reader
 from raftq.client.values.records import DICTS, objects_in, records_in
 from raftq.client.values.value_type import NextSteps, ValueType, own_type
@@ -79,8 +79,8 @@ def for_next_steps(name: str, result: HandedOver, steps: NextSteps | None, bytes
 
     if steps is not None and len(result.text) <= bytes_max:
         refuse_changes(result, steps)
-        if (noted := with_unset_notes(result, steps, bytes_max)) is not None:
-            return noted
+        if (sparse := without_unset_fields(result, steps)) is not None:
+            return sparse
 
     advice.warn_of_unset_fields(name, result.value)
     return result

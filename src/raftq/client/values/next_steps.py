@@ -13,10 +13,8 @@ from raftq.client.values.changes import changes
 from raftq.client.values.guards import OnlyRefusals, ValueWouldChange
 from raftq.client.values.hand_over import HandedOver
 from raftq.client.values.losses import LOSSES, LOST_ZONE, first_difference, loses_zone
-from raftq.client.values.unset_fields import with_notes, without_unset
 from raftq.client.values.value_type import NextSteps, ValueType
 from raftq.client.values.writing import to_json
-from raftq.requests import RESULT_BYTES_MAX
 
 
 def refuse_changes(result: HandedOver, steps: NextSteps) -> None:
@@ -54,27 +52,17 @@ def _first_subclass(declared: Any, sent: Any, received: Any) -> str | None:
     return None
 
 
-def with_unset_notes(result: HandedOver, steps: NextSteps, bytes_max: int) -> HandedOver | None:
-    """Return the result with notes of the unset fields of its models, or None if it gets no note."""
-    only_models_read = not steps.is_kept and all(parameter.has_models for parameter in steps.parameters)
-    if not (result.may_have_models and only_models_read):
+def without_unset_fields(result: HandedOver, steps: NextSteps) -> HandedOver | None:
+    """Return the result without the unset fields of its models, or None unless each step restores them."""
+    may_restore = not steps.is_kept and all(parameter.has_models for parameter in steps.parameters)
+    if not (result.may_have_models and may_restore):
         return None
 
     with OnlyRefusals():
         if columns.rows_in(result.value):  # a row's missing column counts as unloaded
             return None
-        if any(type_facts.has_part(parameter.kind, _allows_extra_fields) for parameter in steps.parameters):
-            return None
 
-        plain = msgspec.json.decode(result.text)
-        if (sparse := without_unset(result.value, plain)) != plain:
-            text = to_json(with_notes(plain, sparse))
-            has_codec = bytes_max > RESULT_BYTES_MAX  # which may make the text longer
-            if len(text) <= (RESULT_BYTES_MAX // 2 if has_codec else bytes_max):
-                return result._replace(text=text)
+        first, *others = (parameter.write(result.value) for parameter in steps.parameters)
+        if all(other == first for other in others) and (text := to_json(first)) != result.text:
+            return result._replace(text=text)
     return None
-
-
-def _allows_extra_fields(part: Any) -> bool:
-    """An older worker would take a note for one of them."""
-    return isinstance(part, type) and getattr(part, "model_config", {}).get("extra") == "allow"

@@ -13,7 +13,7 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import Rejected, one_line
 from raftq.client.log import Log
 from raftq.client.sync import SyncDelivery
-from raftq.client.values import columns, unset_fields
+from raftq.client.values import columns
 from raftq.client.values.advice import warn_of_doubts, warn_of_dropped_field
 from raftq.client.values.aliases import is_sentinel
 from raftq.client.values.changes import Change, are_identical, first_change, is_json_scalar
@@ -353,13 +353,8 @@ class TaskSignature:
     def decode_result(self, key: str, result: Any) -> dict[str, Any]:
         """Like `decode`, for the result of the preceding job, which no enqueue has checked."""
         value_type = self._type_of(self._parameter_for(key) or key)  # first, so that `decode` uses no old failure
-        has_notes = unset_fields.has_notes(result)
-        plain = unset_fields.without_notes(result) if has_notes else result
-        arguments = self.decode({key: plain})
-        if has_notes:
-            unset_fields.apply_notes(arguments[key], result)
-
-        warn_of_doubts(f"the result that {self.name} gets", arguments[key], value_type, plain)
+        arguments = self.decode({key: result})
+        warn_of_doubts(f"the result that {self.name} gets", arguments[key], value_type, result)
         return columns.unload_missing(arguments) if value_type.has_rows else arguments
 
 
