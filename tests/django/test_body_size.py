@@ -46,13 +46,15 @@ def test_a_large_next_step_raises_like_in_a_direct_call(shop):
         last = shop.note.using(then=[shop.note.message(text)]).message("second")
         shop.note.using(then=last).enqueue("first")
 
-    with pytest.raises(Refused):
-        enqueue(LARGE)
+    with pytest.raises(Refused) as direct:
+        enqueue("x" * 20_000)
     with transaction.atomic():
-        with pytest.raises(Refused, match="at most 1,048,576 bytes"):
-            enqueue(LARGE)
-        enqueue("third")
-    assert shop.run() == ["first", "second", "third"]
+        with pytest.raises(Refused) as early:
+            enqueue("x" * 20_000)
+        enqueue("x" * 15_000)
+
+    assert str(early.value) == str(direct.value)
+    assert shop.run() == ["first", "second", "x" * 15_000]
 
 
 def test_a_large_call_raises_the_error_of_a_direct_call_and_its_transaction_continues(shop):

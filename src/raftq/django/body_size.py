@@ -19,6 +19,7 @@ from raftq.client.errors import RaftqError, Refused
 from raftq.client.models import NextMessage, following
 from raftq.client.operations.base import queue_path
 from raftq.client.values.writing import encode_for_any_reader
+from raftq.requests import THEN_BYTES_MAX
 from raftq.worker.enqueuing.django_threads import is_recorded
 from raftq.worker.enqueuing.worker_client import WorkerClient
 
@@ -47,10 +48,17 @@ def check(client: WorkerClient, messages: Sequence[NextMessage]) -> None:
         size = _stored_size(message)
         bytes_max = _limit(client, message.queue) if size > _USUAL_BYTES_MAX else None
         if bytes_max is not None and size > bytes_max:
-            raise _refusal(size, bytes_max)
+            advice = "split it, or raise body_bytes_max on the nodes"
+            raise _too_large(f"A body has at most {bytes_max:,} bytes, this one has {size:,}: {advice}.")
 
-        if message.then:
-            check(client, following(message.then))
+        if message.then and _size_of_steps(message) > THEN_BYTES_MAX:
+            limit = f"at most {THEN_BYTES_MAX // 1024} KiB can follow, with all that follows them"
+            raise _too_large(f"then: {limit}: send a reference to larger data.")
+
+
+def _size_of_steps(message: NextMessage) -> int:
+    """Return the size of the bodies that follow the message. A node also counts their queues and options."""
+    return sum(_stored_size(step) + _size_of_steps(step) for step in following(message.then))
 
 
 def _stored_size(message: NextMessage) -> int:
@@ -85,13 +93,12 @@ async def _request_limit(queue: str, client: AsyncClient) -> int | None:
     return limits.get("body_bytes_max")  # nodes of 0.17.0 do not send it
 
 
-def _refusal(size: int, bytes_max: int) -> Refused:
-    advice = "split it, or raise body_bytes_max on the nodes"
+def _too_large(detail: str) -> Refused:
     problem = {
         "type": "https://raftq.dev/problems/too-large",
         "title": "The request is over a limit",
         "status": 413,
-        "detail": f"A body has at most {bytes_max:,} bytes, this one has {size:,}: {advice}.",
+        "detail": detail,
         "applied": "no",
     }
     return Refused(413, problem)

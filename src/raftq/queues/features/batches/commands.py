@@ -6,6 +6,7 @@ from typing import ClassVar, Final, override
 
 import msgspec
 
+from raftq import requests
 from raftq.queues import keys, records, versions
 from raftq.queues.command_base import TOO_EARLY, Effect, QueueCommand, Refused, handles
 from raftq.queues.enqueue import count_per_part
@@ -27,7 +28,7 @@ PARTS_MAX: Final = 10_000_000
 #: Maximum number of direct follow-ups of a batch or a message, and their size including nested follow-ups. The limits
 #: are low because one ack can finish 1,000 messages, and sends all their follow-ups.
 THEN_MAX: Final = 10
-THEN_BYTES_MAX: Final = 16 * 1024
+THEN_BYTES_MAX: Final = requests.THEN_BYTES_MAX
 #: Maximum length of a chain of follow-up messages.
 CHAIN_MAX: Final = 50
 #: Maximum time for which a batch may stay open, and maximum time for which the results of its parts are retained.
