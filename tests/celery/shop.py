@@ -6,7 +6,7 @@ import secrets
 import time
 from pathlib import Path
 
-from celery import Celery
+from celery import Celery, signals
 from celery.exceptions import Ignore, Reject
 
 if os.environ.get("BACKOFF_SECONDS"):
@@ -31,6 +31,12 @@ def job(self, name, until=None, retries=0, seconds=0):
         time.sleep(0.02)
     if self.request.retries < retries:
         raise self.retry(countdown=0.01)
+
+
+@signals.worker_process_shutdown.connect
+def delay_exit(**_):
+    while Path("no exit").exists():
+        time.sleep(0.02)
 
 
 @app.task(name="limited")

@@ -6,7 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 from billiard.einfo import ExceptionInfo
-from billiard.pool import CLOSE, ApplyResult
+from billiard.pool import CLOSE, EX_OK, EX_RECYCLE, RUN, TERMINATE, ApplyResult
+from celery import signals
 from celery.concurrency import get_implementation, solo, thread
 from celery.concurrency.asynpool import AsynPool
 from celery.exceptions import Ignore, Reject, Retry, Terminated, WorkerLostError
@@ -150,12 +151,52 @@ def test_a_shutdown_of_prefork_releases_only_a_task_that_no_process_has_got(site
         job._write_to = None if stage == "waiting" else Mock()
         writers = {writer} if stage == "half written" else set()
 
-        AsynPool.flush(Mock(_cache=jobs, _state=CLOSE, _active_writers=writers, synack=False))
+        AsynPool.flush(Mock(_cache=jobs, _state=CLOSE, _active_writers=writers, synack=False, _pool=[]))
         if jobs:  # the pool reads the reports of only these jobs
             pool.start_task(request.message)
             pool.succeed()
     assert site.tasks() == site.tasks(state="ready") == ["charge"] * (stage == "waiting")
     assert site.tasks("celery.dead") == ["charge"] * (stage == "half written")
+
+
+@contextmanager
+def written_job(task):
+    """Yield a closed prefork pool, and a job that the pool has written to its only process."""
+    with next_request(task) as request:
+        request.execute_using_pool(pool := PausedPool())
+        job = ApplyResult(jobs := {}, pool.callbacks["callback"], pool.callbacks["accept_callback"])
+        job._writer, job._write_to = Mock(), Mock(exitcode=EX_RECYCLE)
+        yield Mock(_cache=jobs, _state=CLOSE, _active_writers=set(), synack=False, _pool=[job._write_to]), job
+        jobs.clear()
+
+
+@pytest.mark.parametrize("exitcode", [EX_OK, EX_RECYCLE])
+def test_a_warm_shutdown_releases_a_task_whose_process_has_retired_without_reading_it(site, task, exitcode):
+    with written_job(task) as (pool, job):
+        AsynPool.flush(pool)
+        pool._pool.clear()
+        job._write_to.exitcode = exitcode
+        signals.worker_shutdown.send(None)
+    assert (site.tasks(state="ready"), site.tasks("celery.dead")) == (["charge"], [])
+
+
+@pytest.mark.parametrize("doubt", ["accepted", "cold", "terminated", "not collected", "killed", "report dropped"])
+def test_a_shutdown_never_releases_a_task_that_its_process_may_have_started(site, task, monkeypatch, doubt):
+    with written_job(task) as (pool, job):
+        if doubt == "report dropped":  # at a reconnect, Celery collects exited processes while it has forgotten the job
+            pool._state, pool.maintain_pool = RUN, pool._pool.clear
+        AsynPool.flush(pool)
+
+        pool._state = TERMINATE if doubt == "terminated" else CLOSE
+        pool._pool = [job._write_to] * (doubt == "not collected")
+        job._accepted = doubt == "accepted"
+        job._write_to.exitcode = -9 if doubt == "killed" else EX_RECYCLE
+        monkeypatch.setattr(state, "should_terminate", doubt == "cold")
+        signals.worker_shutdown.send(None)
+
+    if site.tasks(state="leased"):
+        end_lease(site)
+    assert (site.tasks(), site.tasks("celery.dead")) == ([], ["charge"])
 
 
 def test_a_task_that_ends_after_its_channel_is_acked_before_the_worker_can_exit(site, task):

@@ -175,6 +175,23 @@ def test_prefork_skips_hundreds_of_waiting_tasks_that_it_has_lost_and_then_runs_
     assert (worker.poll(), runs(tmp_path)) == (None, sorted(["long", *map(str, range(450))]))
 
 
+def test_a_warm_shutdown_returns_a_task_that_prefork_has_written_to_a_retiring_process(site, start, tmp_path):
+    def write_count():
+        workers = site.app().control.inspect(limit=1, timeout=5).stats() or {}
+        return sum(each["pool"]["writes"]["total"] for each in workers.values())
+
+    (tmp_path / "no exit").touch()
+    site.client.enqueue("celery", [packed_call("job", number) for number in range(3)])
+    worker = start("--without-mingle", "--max-tasks-per-child=1", EARLY_ACKS="1")
+    wait_until(lambda: runs(tmp_path) and write_count() == 2, 120, "the second task is written")
+
+    worker.terminate()
+    wait_until(lambda: "Warm shutdown" in (tmp_path / LOG_FILE).read_text(), 120, "the worker stops")
+    (tmp_path / "no exit").unlink()
+    worker.wait(120)
+    assert len(runs(tmp_path)) + len(site.tasks(state="ready")) == 3
+
+
 def test_a_restart_hides_no_task_and_repeats_none(site, start, tmp_path):
     def is_active():
         return any((app.control.inspect(limit=1, timeout=5).active() or {}).values())

@@ -10,6 +10,8 @@ from functools import partial
 from time import monotonic
 from typing import Any, Final
 
+from billiard.pool import CLOSE, EX_OK, EX_RECYCLE
+from celery import signals
 from celery.exceptions import TaskPredicate, WorkerLostError
 from celery.worker import state
 
@@ -22,6 +24,9 @@ _INTERRUPTED: Final = "its worker shut down while it ran, so it may be partly or
 _HALF_PASSED: Final = "its worker stopped while it passed the task to a process, so it may or may not have run"
 #: What the pool `gevent` reports for a task that it has killed.
 _NO_OUTCOME: Final = (False, None, None)
+
+#: The prefork pools in which `flush` has kept jobs.
+_flushed_pools: set[Any] = set()
 
 
 def apply_async(celery_apply: Any, pool: Any, target: Callable[..., Any], *args: Any, **options: Any) -> Any:
@@ -102,22 +107,51 @@ def flush(celery_flush: Any, pool: Any) -> None:
 
     But a process runs each job that it has got. So keep these jobs, and the pool reports their start and their end.
     """
-    jobs = {key: job for key, job in pool._cache.items() if _has_start_hook(job)}
+    jobs = _unaccepted_jobs(pool)
     written = {key: job for key, job in jobs.items() if _is_written(pool, job)}
+    processes = set(pool._pool)
     celery_flush(pool)
-    pool._cache.update({key: job for key, job in written.items() if not job.ready()})
 
-    for key in jobs.keys() - written.keys() - pool._cache.keys():
+    # At a reconnect, Celery also collects the exited processes here, and drops their reports on the forgotten jobs.
+    collected = processes - set(pool._pool)
+    if kept := {key: job for key, job in written.items() if job._write_to not in collected}:
+        pool._cache.update(kept)
+        _flushed_pools.add(pool)
+
+    for key in jobs.keys() - pool._cache.keys():
         _on_forgotten(jobs[key])
+
+
+@signals.worker_shutdown.connect
+def _release_unread_jobs(**_: Any) -> None:
+    """A process that retires, as after `max_tasks_per_child`, never reads the job that the pool has written to it.
+
+    A process reports its acceptance before it runs a job, and a warm stop reads all reports of each process that it
+    collects. A terminated pool reads none, and the reports of a killed process may be unreadable.
+    """
+    for pool in list(_flushed_pools):
+        has_stopped_warm = pool._state == CLOSE and not pool._pool and not _is_terminating()
+        if not has_stopped_warm:
+            continue
+
+        _flushed_pools.remove(pool)
+        for job in _unaccepted_jobs(pool).values():
+            if job._write_to.exitcode in (EX_OK, EX_RECYCLE):
+                message = job._accept_callback.args[0].message
+                message.channel.release_unstarted(message.delivery_tag)
 
 
 def _on_forgotten(job: Any) -> None:
     message = job._accept_callback.args[0].message
     if job._write_to is None:
         message.channel.release_unstarted(message.delivery_tag)
-    else:  # the pool may write the rest of the job
+    else:  # the pool may write the rest of the job, or has dropped its acceptance
         message.channel.on_task_start(message.delivery_tag)
         message.channel.on_task_end(message.delivery_tag, Failure(_HALF_PASSED, is_always_kept=True))
+
+
+def _unaccepted_jobs(pool: Any) -> dict[int, Any]:
+    return {key: job for key, job in pool._cache.items() if _has_start_hook(job) and not job.accepted()}
 
 
 def _has_start_hook(job: Any) -> bool:
