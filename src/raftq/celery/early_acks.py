@@ -5,9 +5,10 @@ Celery settles nothing at the end, and sends its signals in the pool's process. 
 a request gives to the pool. `start_records.py` makes the record.
 """
 
-from collections.abc import Callable
+import math
+from collections.abc import Callable, Iterator
 from functools import partial
-from time import monotonic
+from time import monotonic, time
 from typing import Any, Final
 
 from billiard.pool import CLOSE, EX_OK, EX_RECYCLE
@@ -24,6 +25,10 @@ _INTERRUPTED: Final = "its worker shut down while it ran, so it may be partly or
 _HALF_PASSED: Final = "its worker stopped while it passed the task to a process, so it may or may not have run"
 #: What the pool `gevent` reports for a task that it has killed.
 _NO_OUTCOME: Final = (False, None, None)
+#: The wait for a record ends this long before a time limit, so that prefork reads the results that have arrived.
+_LIMIT_MARGIN_SECONDS: Final = 0.5
+#: Enough for a normal write, or each task that nears its limit would make the worker release all waiting tasks.
+_WAIT_SECONDS_MIN: Final = 0.25
 
 #: The prefork pools in which `flush` has kept jobs.
 _flushed_pools: set[Any] = set()
@@ -36,7 +41,7 @@ def apply_async(celery_apply: Any, pool: Any, target: Callable[..., Any], *args:
 
     # Prefork and solo get a task only when they can start it. The others keep the waiting tasks themselves.
     keeps_waiting_tasks = pool.on_apply.__module__ in SILENT_POOLS
-    if not keeps_waiting_tasks and not _record_or_release(request):
+    if not keeps_waiting_tasks and not _record_or_release(request, partial(_seconds_before_limit, pool)):
         # The task has a slot of Celery's semaphore, which the end of this empty job frees. After an error, Celery would
         # free the slot itself, and recurse once for each waiting task.
         return celery_apply(pool, _do_nothing, accept_callback=_do_nothing, callback=_do_nothing)
@@ -80,17 +85,36 @@ class _StartGate:
         self.call(on_accepted, pid, monotonic())
 
 
-def _record_or_release(request: Any) -> bool:
+def _record_or_release(request: Any, wait_seconds_max: Callable[[], float] = lambda: math.inf) -> bool:
     """Return whether the task may start. If not, or if gevent's time limit ends the wait, it is delivered again."""
     message = request.message
     may_start = False
     try:
-        may_start = message.channel.record_start(message.delivery_tag) and not _is_terminating()
+        may_start = message.channel.record_start(message.delivery_tag, wait_seconds_max) and not _is_terminating()
     finally:
         if not may_start:
             state.task_ready(request)
             message.channel.release_unstarted(message.delivery_tag)
     return may_start
+
+
+def _seconds_before_limit(pool: Any) -> float:
+    """Return how long Celery's main loop may stand still.
+
+    The loop fires its timers before it reads results, so it would apply the limit of a task that has ended in time.
+    """
+    now = time()
+    remaining = (deadline - now for deadline in _limit_deadlines(pool) if deadline > now)
+    return max(min(remaining, default=math.inf) - _LIMIT_MARGIN_SECONDS, _WAIT_SECONDS_MIN)
+
+
+def _limit_deadlines(pool: Any) -> Iterator[float]:
+    """Yield the times at which the running tasks, also those with `acks_late`, reach their hard and soft limits."""
+    for request in tuple(state.active_requests):
+        hard, soft = request.time_limits
+        hard = hard or request.task.time_limit or pool.options.get("timeout")
+        soft = soft or request.task.soft_time_limit or pool.options.get("soft_timeout")
+        yield from (request.time_start + limit for limit in (hard, soft) if limit)
 
 
 def _is_terminating() -> bool:

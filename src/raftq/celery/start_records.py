@@ -72,7 +72,7 @@ class StartRecords:
                 if receipt not in self._unused and self._may_record(held.get(receipt)):
                     await asyncio.wait([self._request(self._record, {receipt: held[receipt]})])
         except TimeoutError:
-            self._abandon_upcoming(f"no node has responded within {timeout_seconds:g} s")
+            self._abandon_upcoming(f"no node has responded within {round(timeout_seconds, 2):g} s")
 
     def record_ahead(self) -> None:
         """Refill the unused records in one request, once half of them are used."""
