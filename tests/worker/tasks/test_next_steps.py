@@ -237,3 +237,19 @@ def test_a_time_never_reaches_a_step_for_times_without_its_zone():
     assert Chain(nine, time).run() == []
     assert Chain({"at": [nine]}, dict[str, list[time]]).run() == []
     assert Chain(nine, str).run() == ["09:00:00"]
+
+
+class Address(pydantic.BaseModel):
+    city: str | None = None
+
+
+class Account(pydantic.BaseModel):
+    id: int
+    age: int = pydantic.Field(None, gt=0)
+    address: Address = pydantic.Field(default_factory=Address)
+
+
+def test_a_default_that_its_field_would_refuse_or_that_is_a_model_stays_unset():
+    [account] = Chain(Account(id=1), Account).run()
+    assert account.model_dump(exclude_unset=True) == {"id": 1}
+    assert account.address.model_fields_set == set()
