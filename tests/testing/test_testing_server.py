@@ -151,3 +151,28 @@ def test_the_fixture_needs_no_import_and_gives_each_test_a_clear_server_instead_
         check=False,
     )
     assert "4 passed" in ended.stdout, ended.stdout + ended.stderr
+
+
+NAMESPACE_TESTS = """
+import pytest
+
+import raftq
+
+@pytest.mark.parametrize("turn", [1, 2])
+def test_one_job(raftq_server, turn):
+    with raftq.Client() as client:
+        client.queue("jobs").enqueue(turn)
+        assert client.stats("jobs")["ready"] == 1
+"""
+
+
+@pytest.mark.extended
+def test_the_fixture_also_empties_the_namespace_that_the_environment_names(tmp_path: Path) -> None:
+    (tmp_path / "test_program.py").write_text(NAMESPACE_TESTS)
+    environ = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST")}
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:schemathesis", "-p", "no:cacheprovider", tmp_path]
+
+    ended = subprocess.run(
+        command, cwd=tmp_path, env=environ | {"RAFTQ_NAMESPACE": "shop"}, capture_output=True, text=True, check=False
+    )
+    assert "2 passed" in ended.stdout, ended.stdout

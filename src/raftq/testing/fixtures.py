@@ -23,7 +23,7 @@ def _raftq_node() -> Iterator[Server]:
 
 @pytest.fixture
 def raftq_server(_raftq_node: Server, monkeypatch: pytest.MonkeyPatch) -> Server:
-    """A real cluster of one node at `raftq_server.url`. The default namespace is empty.
+    """A real cluster of one node at `raftq_server.url`. The default namespace is empty, and so is RAFTQ_NAMESPACE.
 
     During the test, RAFTQ_URL names this node, and the variables that belong to another cluster are unset.
     """
@@ -31,7 +31,8 @@ def raftq_server(_raftq_node: Server, monkeypatch: pytest.MonkeyPatch) -> Server
     for name in ("RAFTQ_OUTBOX", "RAFTQ_TOKEN", "RAFTQ_CA"):
         monkeypatch.delenv(name, raising=False)
     environment.reload()
-    _raftq_node.clear()
+    for namespace in dict.fromkeys(["default", environment.default_namespace() or "default"]):
+        _raftq_node.clear(namespace)
     return _raftq_node
 
 
