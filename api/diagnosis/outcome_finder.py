@@ -81,9 +81,15 @@ class OutcomeFinder:
                 facts = FailureFacts(streaks, now_ms, view.waiting_count(key), reason, application, handlers, late)
                 outages = failure_rules.find(facts, reports)
             findings += failure_rules.add_reports(key, outages, reports, now_ms)
-            findings += failure_rules.find_kept_locks(key, all_reports.locks.get(key, {}), now_ms)
+            # A worker that has stopped cannot withdraw its report.
+            if key in all_reports.locks and self._has_leases(key):
+                findings += failure_rules.find_kept_locks(key, all_reports.locks[key], now_ms)
             findings += incident_rules.find(incidents, IncidentFacts(key, now_ms, application, outages, reports))
         return findings
+
+    def _has_leases(self, key: str) -> bool:
+        info = self._node.replica.stale().queue(key)
+        return info is not None and info.leased > 0
 
     def _suspect_queues(self) -> list[str]:
         view = self._node.replica.stale()

@@ -75,6 +75,11 @@ async def test_locks_and_failing_handlers_share_the_header(client: Client, locks
 
     await client("PUT", "/v1/queues/jobs", {})
     await client("POST", "/v1/queues/jobs/lease", {}, headers=headers)
+    assert "kept-lock" not in str((await client("GET", CAUSES)).json)  # the queue has no lease
+
+    await client("POST", "/v1/queues/jobs/messages", {"body": 1})
+    await client("POST", "/v1/queues/jobs/lease", {}, headers=headers)
+    client.node.forget_causes()
     causes = {cause["type"]: cause["text"] for cause in (await client("GET", "/v1/causes")).json["causes"]}
     assert "Jobs of `b` and `c` fail there too" in causes["failing-worker"]
     assert causes["kept-lock"] == (
