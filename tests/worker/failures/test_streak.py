@@ -1,6 +1,5 @@
 """The rule by which a worker stands back, under any order of events."""
 
-import pytest
 from hypothesis import given, settings, strategies
 
 from raftq.worker.failures.streak import UNREAD, Streak
@@ -136,14 +135,18 @@ def test_with_five_locks_trials_are_rare_even_for_jobs_that_have_failed_elsewher
     assert trials == [5, 35, 65, 95]
 
 
-@pytest.mark.parametrize("has_failed_trial", [False, True])
-def test_a_proof_ends_with_the_fifth_lock_unless_a_trial_has_failed(has_failed_trial: bool) -> None:
+def test_without_retries_a_worker_with_fewer_locks_risks_one_job_in_five_minutes() -> None:
     streak = with_five_locks()
     streak.on_look({"a": "acked"}, 0, 0, 2)
-    streak.on_failure("c", 2, is_trial=has_failed_trial)
+    assert admit(streak, "early", 3, is_last=True) == "release"
     streak.on_lock_end()
-    streak.on_look({"b": "acked"}, 0, 0, 3)
-    assert streak.stands_back(3) == has_failed_trial
+
+    trials = []
+    for second in range(4, 700):
+        if admit(streak, f"new {second}", second, is_last=True) != "release":
+            trials.append(second)
+        streak.on_look({f"new {second}": "acked"}, 0, 0, second)
+    assert trials == [4, 304, 604]
 
 
 def test_a_worker_that_keeps_releasing_last_attempts_is_reported() -> None:

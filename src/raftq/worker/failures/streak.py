@@ -11,7 +11,8 @@ unstarted, except for one now and then, and any that has failed elsewhere since 
 
 A job whose timed-out thread keeps a lock cannot succeed elsewhere. So a worker with several such locks stands back on
 *probation*, in which the jobs that it releases can give the proof. Its trials are rare, since each could take another
-lock. Those jobs have never failed here, so without a failed trial, their proof lasts only as long as the locks.
+lock. Without retries, each job is a last attempt, and the released jobs would renew the proof forever. So once it has
+fewer locks, the worker risks one such job now and then.
 
 This module performs no I/O, and reads no clock.
 """
@@ -70,6 +71,8 @@ class Streak:
         self._next_trial_at = -math.inf
         self._trial_seconds = TRIAL_SECONDS_MIN
         self._has_failed_trial = False
+        #: From when a job without retries may be a trial.
+        self._next_last_attempt_at = math.inf
         #: The first and the last release since the proof began.
         self._first_release_at = math.inf
         self._last_release_at = -math.inf
@@ -98,6 +101,12 @@ class Streak:
             return "run"
 
         has_many_locks = self._locks >= LOCKS_MIN
+        has_no_retries = is_last_attempt and not failures
+        if has_no_retries and not has_many_locks and now >= self._next_last_attempt_at:
+            self._next_last_attempt_at = now + PROOF_SECONDS
+            self._forget(job_id)
+            return "trial"
+
         if has_many_locks:
             wants_trial = now >= max(self._next_trial_at, self._probation_until)
         else:
@@ -137,9 +146,7 @@ class Streak:
     def on_lock_end(self) -> None:
         self._locks -= 1
         if self._locks == LOCKS_MIN - 1 and not self._has_failed_trial:
-            self._proven_until = self._probation_until = self._next_trial_at = -math.inf
-            for job_id in list(self._released):
-                self._forget(job_id)
+            self._next_trial_at = self._next_last_attempt_at = -math.inf
 
     def sample(self, count: int) -> list[str]:
         """Return up to twice `count` jobs. Other workers have probably taken the oldest, and take the newest next."""
