@@ -6,7 +6,7 @@ their blocks and ids. A block may therefore mix messages with and without a grou
 """
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import Final
 
@@ -38,12 +38,21 @@ def awaits_delayed(queue: QueueRecord, message_range: MessageRange) -> bool:
     return is_running(queue) and cursor[:1] == keys.DELAYED and _key(keys.DELAYED, queue, message_range) >= cursor
 
 
+def is_mixed(state: State, queue: QueueRecord, message_range: MessageRange) -> bool:
+    """Return whether only some of these messages have a group key, which needs a block from before the limit."""
+    groups = _groups(state, queue, message_range)
+    return any(groups) and not all(groups)
+
+
+def _groups(state: State, queue: QueueRecord, message_range: MessageRange) -> Sequence[bytes]:
+    start = message_range.first - message_range.block
+    return state.blocks.block_of(queue.number, message_range).groups()[start : start + message_range.count]
+
+
 def runs(state: State, queue: QueueRecord, message_range: MessageRange) -> Iterator[MessageRange]:
     """Split a range into single messages with a group key, and runs of messages without one."""
-    start = message_range.first - message_range.block
-    groups = state.blocks.block_of(queue.number, message_range).groups()[start : start + message_range.count]
     offset = 0
-    for has_group, run in groupby(groups, key=bool):
+    for has_group, run in groupby(_groups(state, queue, message_range), key=bool):
         count = len(list(run))
         for size in [1] * count if has_group else [count]:
             yield state.blocks.subrange(queue.number, message_range, offset, size)

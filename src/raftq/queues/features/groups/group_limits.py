@@ -159,12 +159,12 @@ class GroupLimits(Feature):
 
     @override
     def on_ready(self, queue: QueueRecord, message_range: MessageRange) -> bool:
-        if message_range.count > 1 and self._state.cluster.version >= versions.ADOPTED_GROUPS:
-            runs = list(adoption.runs(self._state, queue, message_range))
-            if len(runs) > 1:  # messages from before the limit may be mixed
-                for run in runs:
-                    self._state.waiting.ready.place(queue, run)
-                return True
+        may_be_mixed = message_range.count > 1 and self._state.cluster.version >= versions.ADOPTED_GROUPS
+        if may_be_mixed and adoption.is_mixed(self._state, queue, message_range):
+            for run in adoption.runs(self._state, queue, message_range):
+                self._state.waiting.ready.place(queue, run)
+            return True
+
         if not self.group_key_of(queue, message_range):
             return False
         for offset in range(message_range.count):
