@@ -322,7 +322,7 @@ def body_of(route: Route, held: Held) -> dict[str, Any]:
         case "POST", "/limits":
             return {"result_seconds": 60}
         case _, "/declaration":
-            return {"max_leased": 1_000_000}
+            return {"max_leased_per_group": 1}
         case _, "/logs":
             log = {"delivery": 1, "log": "a line\n" * 140, "age_seconds": 0}
             return {"logs": [{"id": f"1-0-{number}", **log} for number in range(1, 1001)]}

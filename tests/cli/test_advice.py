@@ -73,9 +73,10 @@ async def test_both_ways_out_of_a_quarantine(site, skipped) -> None:
     assert await follow(site, "\n".join(line for line in lines if skipped not in line)) == []
 
 
-async def test_the_steps_that_add_a_group_limit(site) -> None:
-    await fill(site)
-    assert await follow(site, (await site.raftq("queues", "set", "jobs", "--max-leased-per-group", "4")).error) == []
+async def test_the_steps_that_remove_a_group_limit(site) -> None:
+    await fill(site, max_leased_per_group=4)
+    refusal = await site.raftq("queues", "set", "jobs", "--max-leased-per-group", "default")
+    assert await follow(site, refusal.error) == []
 
 
 async def test_the_advice_of_a_deletion_and_of_its_undo(site) -> None:
