@@ -315,3 +315,5 @@ DECLARED_SETTINGS: Final = 27
 
 #: An extension with `NOT_STARTED` withdraws `STARTED_ONCE`, and such a dead letter says that its job may not have run.
 WITHDRAWN_STARTS: Final = 27
+#: An `Expire` regroups a tenth as many groups and messages, so that it delays other queues less.
+SHORT_REGROUPING_STEPS: Final = 27

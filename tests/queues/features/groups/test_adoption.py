@@ -8,7 +8,7 @@ import pytest
 
 from raftq.queues import commands as c
 from raftq.queues import message_format, versions
-from raftq.queues.features.groups import adoption, group_limits
+from raftq.queues.features.groups import adoption, group_limits, tables
 from raftq.queues.replies import QueueReady, Refused
 from tests.queues.conftest import QUEUE, Driver
 
@@ -183,3 +183,13 @@ def test_a_running_job_prevents_the_limit(driver: Driver) -> None:
 def test_an_older_cluster_refuses_the_limit(driver: Driver) -> None:
     driver.enqueue(b"one")
     assert driver.do(c.DefineQueue(QUEUE, c.QueueSettings(max_leased_per_group=1))).reason == "not_empty"
+
+
+def test_a_step_adopts_so_few_messages_that_other_queues_hardly_wait(driver: Driver, monkeypatch) -> None:
+    monkeypatch.setattr(group_limits, "REGROUPED_MAX", 1)
+    messages = [message_format.pack_message(b"1", group=b"a") for _ in range(300)]
+    driver.do(c.Enqueue(QUEUE, [c.EnqueuePart(0, None, message_format.pack(messages))]))
+    driver.do(c.DeclareSettings(QUEUE, strict_order=True))
+
+    driver.do(c.Expire())
+    assert 50 < len(driver.keys(tables.MEMBER)) <= 100

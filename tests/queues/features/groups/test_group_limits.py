@@ -338,8 +338,8 @@ def test_a_change_of_the_limit_goes_through_many_keys_in_steps(
         driver.settle(leased, 6)
         assert names(driver) == ["g1"]
     driver.restart()
-    assert driver.do(Expire(2)).more
-    assert not driver.do(Expire(20)).more
+    assert driver.do(Expire(20)).more
+    assert not driver.do(Expire(200)).more
     assert driver.next_work()[1] is None
     if limit == 3:
         assert names(driver) == [f"{letter}{at}" for at in (1, 2) for letter in "abcdefg"]
@@ -360,8 +360,8 @@ def test_a_change_of_the_limit_moves_a_bounded_number_of_messages(one: Driver, m
             found.append(one.machine.view().ready(QUEUE))
         return found
 
-    assert ready_in_steps(1_000, 4) == [5, 9, 13, 13]
-    assert ready_in_steps(2, 5) == [10, 5, 3]
+    assert ready_in_steps(1_000, 40) == [5, 9, 13, 13]
+    assert ready_in_steps(2, 50) == [10, 5, 3]
     assert names(one) == ["a0", "a1", "b1"]
 
 

@@ -59,8 +59,9 @@ def runs(state: State, queue: QueueRecord, message_range: MessageRange) -> Itera
             offset += size
 
 
-def step(state: State, queue: QueueRecord, budget: int) -> int:
-    """Adopt the next messages, and return the budget that is left. After the last one, the regrouping begins."""
+def step(state: State, queue: QueueRecord, count_max: int) -> int:
+    """Adopt the next messages, and return the work done. After the last one, the regrouping begins."""
+    budget = count_max
     while budget > 0 and is_running(queue):
         cursor = queue.regroup_cursor[_KEY_OFFSET:]
         table = cursor[:1]
@@ -79,7 +80,7 @@ def step(state: State, queue: QueueRecord, budget: int) -> int:
             budget -= 1
         else:
             _move_cursor(queue, keys.queue_prefix(keys.RETURNED, queue.number))
-    return budget
+    return count_max - budget
 
 
 def _adopt_delayed(state: State, queue: QueueRecord, delayed: records.DelayedRange, budget: int) -> int:

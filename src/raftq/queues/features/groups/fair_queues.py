@@ -17,6 +17,7 @@ yet, or a record in MIGRATION with one timer in WALL_TIMER.
 import sys
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from heapq import merge
 from itertools import chain, islice
 from typing import override
@@ -29,7 +30,7 @@ from raftq.queues.features.groups import adoption
 from raftq.queues.features.groups.fair_rotation import Rotation
 from raftq.queues.features.groups.fair_schedule import FAIR_SCHEDULE, FairSchedules, schedule_key
 from raftq.queues.features.groups.fair_subqueues import SUBQUEUE_ENTRY, Subqueues, bits_of, subrange
-from raftq.queues.features.groups.group_limits import GroupLimits
+from raftq.queues.features.groups.group_limits import GroupLimits, spend_budget
 from raftq.queues.features.results import queues_in
 from raftq.queues.hooks import Feature
 from raftq.queues.keys import table
@@ -132,7 +133,7 @@ class FairQueues(Feature):
         """
         step.before_change(queue)
         if adoption.is_running(queue):  # it must see all messages first
-            step.budget = min(adoption.step(self._state, queue, step.budget), step.budget - 1)
+            spend_budget(step, partial(adoption.step, self._state, queue))
             return
 
         selection = LeaseSelection(step.budget, min(step.bytes_budget, step.read_budget))

@@ -16,7 +16,8 @@ messages as it takes, adds or settles itself. A lease respects the new limit at 
 reached it, and corrects up to `SKIPS_MAX` of their messages.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from heapq import merge
 from typing import override
 
@@ -53,6 +54,8 @@ LEASED_PER_GROUP_MAX = 1_000
 #: When `max_leased_per_group` changes, the command itself updates at most this many groups and messages. Later `Expire`
 #: commands update the rest.
 REGROUPED_MAX = 1_000
+#: In an `Expire`, each of these groups and messages uses this much of the budget.
+_UNIT_COST = 10
 #: Refusal text for removing `max_leased_per_group` while the queue has messages.
 NOT_EMPTY = (
     "the queue has messages: remove max_leased_per_group when its consumers have emptied it, or purge it first, "
@@ -611,7 +614,7 @@ class GroupLimits(Feature):
 
         Return the work done: the number of groups and moved messages, at most `count_max`.
         """
-        budget = adoption.step(self._state, queue, count_max)
+        budget = count_max - adoption.step(self._state, queue, count_max)
         self.on_flush()
         prefix = keys.queue_prefix(GROUP, queue.number)
         end = keys.queue_prefix(GROUP, queue.number + 1)
@@ -659,6 +662,16 @@ def _is_stale(queue: QueueRecord, key: bytes) -> bool:
     return queue.regroup_due_ms is not None and key[keys.QUEUE_PREFIX_BYTES :] >= queue.regroup_cursor
 
 
+def spend_budget(step: ExpiryStep, work: Callable[[int], int]) -> None:
+    """Let `work` do up to a number of units of a regrouping, and charge the number that it returns.
+
+    The steps of a regrouping follow each other without a gap, and the commands of other queues wait for each.
+    """
+    cost = _UNIT_COST if step.state.cluster.version >= versions.SHORT_REGROUPING_STEPS else 1
+    done = work(max(step.budget // cost, 1))
+    step.budget -= min(cost * max(done, 1), max(step.budget, 1))
+
+
 def _regroup(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
     """Apply a changed per-group limit to more groups, within the budget of one `Expire` command.
 
@@ -666,7 +679,7 @@ def _regroup(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
     not updated yet, so it may have returned empty although messages were leasable.
     """
     step.before_change(queue)
-    step.budget -= max(step.state.component(GroupLimits).regroup(queue, step.budget), 1)
+    spend_budget(step, partial(step.state.component(GroupLimits).regroup, queue))
     if queue.regroup_due_ms is None:
         step.always_notify(queue)
 
