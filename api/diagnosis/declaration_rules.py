@@ -79,7 +79,7 @@ def _advice(wait: Wait, queue: str, info: QueueInfo | None) -> str:
     match wait.reason:
         case "leased":
             return (
-                "Stop the other workers, such as those of the previous release. Or run "
+                "Stop the other workers, such as the previous release's. Or run "
                 f"`raftq queues pause {queue}`, and `raftq queues resume {queue}` when the running jobs have ended."
             )
         case "old_nodes":

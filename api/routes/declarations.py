@@ -221,7 +221,7 @@ def setting_name(stored_name: str) -> str:
 
 
 def as_settings(values: Mapping[str, Value]) -> dict[str, bool | int | float]:
-    """Convert declared values from their stored names and units to those of the API."""
+    """Convert declared values from their stored form to the names and units of the API."""
     settings: dict[str, bool | int | float] = {}
     for name, (number, *window_ms) in values.items():
         is_switch = name != PER_GROUP and OPTIONS[name].default is False

@@ -38,7 +38,7 @@ class Wait(msgspec.Struct, frozen=True, kw_only=True):
     seen_ms: int = 0
 
     def is_of(self, worker: str, declared: object) -> bool:
-        """Workers without a name of their own share that of their token, so the declaration also tells them apart."""
+        """Unnamed workers share their token's name, so the declaration also tells them apart."""
         return self.worker == worker and self.declared == declared
 
 

@@ -1,4 +1,4 @@
-"""Compares the settings that a worker's code declares with those of their queue.
+"""Compares the settings that a worker's code declares with the queue's settings.
 
 Only a declaration that no setting can make possible is an error. The check runs before `raftq apply`, which may remove
 any other obstacle, and with another token than the worker's, so it cannot tell whether the worker may set them.
