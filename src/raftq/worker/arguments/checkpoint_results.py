@@ -17,17 +17,20 @@ import msgspec
 
 from raftq.client.consuming.progress_record import NO_RESULT
 from raftq.client.encoding.body_encoding import encode_limited
+from raftq.client.values.changes import first_change
 from raftq.client.values.check import check_conversion, check_intact
 from raftq.client.values.guards import OnlyRefusals, ValueWouldChange
 from raftq.client.values.hand_over import limit_text
 from raftq.client.values.losses import declares_attrs, first_difference, reset_attrs_field
 from raftq.client.values.reading import BODY_TYPES, reader_with_paths
 from raftq.client.values.type_facts import union_members
+from raftq.client.values.unset_fields import without_unset
 from raftq.client.values.writing import DumpingOnce, encode_hook, to_json
 from raftq.requests import PROGRESS_BYTES_MAX
 from raftq.worker.arguments.annotations import return_type
 
 _TYPE_KEY = "raftq_type"
+_NONE = msgspec.msgpack.encode(None)
 _LIMIT_TEXT = limit_text(PROGRESS_BYTES_MAX)
 
 
@@ -39,11 +42,24 @@ class ResultType:
         self._kind = _return_type(self._function)
         self._read: Callable[[Any], Any] = (lambda value: value) if self._kind is Any else reader_with_paths(self._kind)
 
-    def encode(self, result: Any, bytes_max: int, *, may_convert: bool = True) -> bytes:
-        """Return the result as msgpack. Raises TypeError or ValueError if it would not come back intact.
+    def encode(self, result: Any, bytes_max: int) -> bytes:
+        """Return the result as msgpack. Raises TypeError or ValueError if it would not come back intact."""
+        data = self._encode_all_fields(result, bytes_max)
+        may_have_unset_fields = self._kind is not Any and _NONE in data
+        return self._without_unset_fields(result, data) if may_have_unset_fields else data
 
-        may_convert: the converted value may be saved in place of the result.
-        """
+    def _without_unset_fields(self, result: Any, data: bytes) -> bytes:
+        """Leave out those that are None. Other defaults are saved, since a later attempt may run in a new release."""
+        with suppress(Exception):  # a union or a validator may need the unset fields
+            plain = msgspec.msgpack.decode(data)
+            sparse = without_unset(result, plain, only_null=True)
+            smaller = msgspec.msgpack.encode(sparse)
+            if sparse != plain and first_change(self.decode(data), self.decode(smaller), "") is None:
+                return smaller
+        return data
+
+    def _encode_all_fields(self, result: Any, bytes_max: int, *, may_convert: bool = True) -> bytes:
+        """may_convert: the converted value may be saved in place of the result."""
         with DumpingOnce():
             check_intact(result, _json_without_paths)
             data = _encode(result, bytes_max)
@@ -66,7 +82,7 @@ class ResultType:
         if path is not None:
             return self._encode_with_class(result, path, bytes_max)
         if may_convert and self._reads_differ(data):
-            return self.encode(self.decode(data), bytes_max, may_convert=False)
+            return self._encode_all_fields(self.decode(data), bytes_max, may_convert=False)
         return data
 
     def _refuse_reset_field(self, result: Any, decoded: Any) -> None:
