@@ -5,11 +5,11 @@ import { causeTitle } from "./cause_types.js";
 import { h, render } from "./dom.js";
 import { clock, count, pluralize, time } from "./format.js";
 import { get } from "./http.js";
+import { poll } from "./polling.js";
 import { undoButton } from "./replays.js";
 import { storeFilter, urlIn, urlOf, withFilter } from "./routing.js";
 import { Table } from "./table.js";
 
-const POLL_MS = 5000;
 /** Number of actions to request: the most that a node returns. */
 const ROWS_MAX = 500;
 
@@ -89,7 +89,7 @@ export const activity = ({ filter: initial }) => {
     draw(true);
   };
   const filter = h("input", { type: "search", placeholder: "Filter by any column", "aria-label": "Filter", value: initial.text, input: search });
-  const timeInput = (name, label) => h("label", {}, `${label} `, h("input", { type: "datetime-local", step: 1, name, value: initial[name], change: () => (saveFilter(), load(true)) }));
+  const timeInput = (name, label) => h("label", {}, `${label} `, h("input", { type: "datetime-local", step: 1, name, value: initial[name], change: () => (saveFilter(), poller.reload()) }));
   const times = [timeInput("from", "From"), timeInput("to", "To")];
   const [from, until] = times.map((label) => label.querySelector("input"));
   const saveFilter = () => storeFilter({ text: filter.value.trim(), from: from.value, to: until.value, ...table.order() });
@@ -99,24 +99,20 @@ export const activity = ({ filter: initial }) => {
     render(status, wanted ? `${count(matches.length)} of the last ${count(actions.length)} actions` : pluralize(actions.length, "action"));
     table.show(matches, resort);
   };
-  const load = async (resort = false) => {
+  const load = async ({ isCurrent, isRequested }) => {
     const query = new URLSearchParams({ limit: ROWS_MAX, nodes: true, causes: true });
     if (from.value) query.set("since_ms", Date.parse(from.value));
     if (until.value) query.set("until_ms", Date.parse(until.value) + 999); // the whole last second
-    try {
-      const response = await get(`v1/activity?${query}`);
-      actions = withKeys(response.actions);
-      render(problem, response.silent_nodes.length > 0 && `${response.silent_nodes.join(", ")} did not respond: actions may be missing.`);
-      draw(resort);
-    } catch (error) {
-      render(problem, error.message);
-    }
+    const response = await get(`v1/activity?${query}`);
+    if (!isCurrent()) return;
+
+    actions = withKeys(response.actions);
+    render(problem, response.silent_nodes.length > 0 && `${response.silent_nodes.join(", ")} did not respond: actions may be missing.`);
+    draw(isRequested);
   };
-  const timer = setInterval(() => load(), POLL_MS);
-  load();
+  const poller = poll(table.element, load, { onError: (error) => render(problem, error.message) });
   return {
     title: "Activity",
     element: h("div", { class: "full activity" }, h("div", { class: "bar" }, filter, times, status), problem, table.element),
-    close: () => clearInterval(timer),
   };
 };

@@ -7,6 +7,7 @@ import { count, rate } from "./format.js";
 import { get } from "./http.js";
 import { queueLink, runningJobsLink } from "./links.js";
 import { may } from "./permissions.js";
+import { poll } from "./polling.js";
 import { storeFilter, urlOf } from "./routing.js";
 import { Table } from "./table.js";
 import { mayHang, startedAgo, workerState, workerSummary } from "./worker_state.js";
@@ -66,11 +67,7 @@ const holdsCell = (worker) => (worker.queues ? count(worker.totalHolds) : runnin
 export const allWorkers = ({ filter: initial }) => {
   const measure = rateTracker();
   let workers = [];
-  let timer;
-  const end = async (worker) => {
-    await endLeases(worker.queue, worker.worker);
-    load();
-  };
+  let intervalMs = SECOND_POLL_MS;
   const showQueuesOf = (worker) => {
     filter.value = worker.worker;
     search();
@@ -97,7 +94,7 @@ export const allWorkers = ({ filter: initial }) => {
         name: "actions",
         label: "Action",
         kind: "action lead",
-        cell: (worker) => mayEnd(worker) && h("button", { class: "link", click: () => end(worker) }, "End leases"),
+        cell: (worker) => mayEnd(worker) && h("button", { class: "link", click: () => endLeases(worker.queue, worker.worker) }, "End leases"),
       },
     ],
     { key: (worker) => (filter.value.trim() ? keyOf(worker) : worker.worker), sort: initial.sort, descending: initial.order === "down", change: () => saveFilter() },
@@ -116,29 +113,21 @@ export const allWorkers = ({ filter: initial }) => {
     const rows = text ? workers.filter(matches) : [...Map.groupBy(workers, (row) => row.worker).values()].map(merge);
     table.show(rows, resort);
   };
-  const load = async () => {
-    clearTimeout(timer);
-    const isFirst = !workers.length;
-    try {
-      const { consumers, complete, silent_nodes: nodes } = await get("v1/consumers");
-      measure(consumers);
-      workers = consumers;
-      render(status, workers.length ? workerSummary(workers) : "No worker has requested messages in the last ten minutes.");
-      render(problem, nodes.length > 0 && `${nodes.join(", ")} did not respond: workers may be missing. `, !complete && "There are more workers than this list has.");
-      update();
-    } catch (error) {
-      render(problem, error.message);
-    }
-    if (timer !== null) timer = setTimeout(load, isFirst ? SECOND_POLL_MS : POLL_MS);
+  const load = async ({ isCurrent }) => {
+    const { consumers, complete, silent_nodes: nodes } = await get("v1/consumers");
+    if (!isCurrent()) return;
+
+    intervalMs = workers.length || !consumers.length ? POLL_MS : SECOND_POLL_MS;
+    measure(consumers);
+    workers = consumers;
+    render(status, workers.length ? workerSummary(workers) : "No worker has requested messages in the last ten minutes.");
+    render(problem, nodes.length > 0 && `${nodes.join(", ")} did not respond: workers may be missing. `, !complete && "There are more workers than this list has.");
+    update();
   };
-  load();
+  poll(status, load, { intervalMs: () => intervalMs, onError: (error) => render(problem, error.message) });
   return {
     title: "Workers",
     element: h("div", { class: "full workers" }, h("div", { class: "bar" }, filter, status), problem, table.element),
     update: () => update(),
-    close() {
-      clearTimeout(timer);
-      timer = null;
-    },
   };
 };

@@ -30,6 +30,9 @@ const textBlock = (label, text, format) => {
   return h("pre", { class: label.toLowerCase(), tabindex: "0", "aria-label": label }, format(text.trimEnd()));
 };
 
+/** Return a text that changes when a message moves, or an attempt begins or ends. */
+export const stageOf = (history) => `${history.now_id} ${history.state} ${history.events?.length} ${history.earlier_attempts}`;
+
 /** After a redrive, a job has a new id, and its attempts count from 1 again. */
 const attemptItem = (attempt, index, attempts) =>
   h(
@@ -42,9 +45,9 @@ const attemptItem = (attempt, index, attempts) =>
   );
 
 /**
- * Return `{element, load, setMessage}`. The section stays hidden while it has nothing to show.
+ * Return `{element, follow, setMessage}`. The section stays hidden while it has nothing to show.
  *
- * load: searches for the logs. That is costly, so call it only when an attempt has begun or ended.
+ * follow: gets the message's latest history. The search for logs is costly, so it runs only when an attempt has begun or ended.
  * setMessage: adds the traceback of a dead letter, unless the last attempt shows it. Unlike logs, it needs no archive.
  */
 export const attemptLogs = (id, props = {}) => {
@@ -53,6 +56,7 @@ export const attemptLogs = (id, props = {}) => {
   let deadTraceback = null;
   let shown = null;
   let loads = 0;
+  let followed = null;
 
   const show = (history) => {
     latest = history;
@@ -83,13 +87,11 @@ export const attemptLogs = (id, props = {}) => {
     const isRecent = events.some((event) => event.began_at_ms && Date.now() - event.at_ms < RECENT_MS);
     if (isRecent) setTimeout(() => element.isConnected && read(), RELOAD_MS);
   };
-  return { element, load, setMessage };
-};
-
-/** Return the section for a panel, which shows one moment. */
-export const loadedAttemptLogs = (message) => {
-  const logs = attemptLogs(message.id);
-  logs.setMessage(message);
-  logs.load();
-  return logs.element;
+  const follow = (history) => {
+    const isKnown = history.error && followed !== null;
+    if (isKnown || stageOf(history) === followed) return;
+    followed = stageOf(history);
+    load();
+  };
+  return { element, follow, setMessage };
 };

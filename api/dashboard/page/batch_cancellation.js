@@ -18,8 +18,8 @@ const sendAll = async (first, progress) => {
   return step.batch;
 };
 
-/** Return the button, or false if nothing is left to cancel or the token lacks the scope. `changed` is called afterwards. */
-export const cancelButton = (batch, changed) => {
+/** Return the button, or false if nothing is left to cancel or the token lacks the scope. */
+export const cancelButton = (batch) => {
   const isOver = batch.state === "done" || (batch.state === "failed" && !batch.left);
   if (isOver || !(may("admin", batch.name) || may("cancel", batch.name))) return false;
   const click = async () => {
@@ -32,7 +32,6 @@ export const cancelButton = (batch, changed) => {
       send: sendAll,
     });
     if (result && !isCancelled(result)) notice("Nothing was cancelled: the batch was done already.");
-    changed();
   };
   return h("div", { class: "buttons" }, h("button", { class: "danger", click }, isCancelled(batch) ? "Cancel the remaining parts" : "Cancel the batch"));
 };

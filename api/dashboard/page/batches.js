@@ -5,6 +5,7 @@ import { debounce, h, render } from "./dom.js";
 import { age, count, pluralize } from "./format.js";
 import { get } from "./http.js";
 import { batchUrl, queueLink } from "./links.js";
+import { poll } from "./polling.js";
 import { storeFilter, urlOf, withFilter } from "./routing.js";
 import { Table } from "./table.js";
 
@@ -41,8 +42,6 @@ export const batches = ({ filter: initial }) => {
   let rows = [];
   let pending = new Map();
   let isUndone = initial.undone === "true";
-  let latestRequest = 0;
-  let timer;
   const state = (batch, kind) => {
     const { text, level = "" } = batchStatus(batch, pending.get(batch.name));
     return h("span", { class: `${kind} ${level}`, title: text }, text);
@@ -80,7 +79,7 @@ export const batches = ({ filter: initial }) => {
   const change = () => {
     saveFilter();
     draw();
-    load(true);
+    poller.reload();
   };
   const draw = () => {
     const choose = (value) => () => {
@@ -90,34 +89,22 @@ export const batches = ({ filter: initial }) => {
     const button = (value, text) => h("button", { "data-key": text, "aria-pressed": String(value === isUndone), click: choose(value) }, text);
     render(choice, button(false, "all"), button(true, "running or failed"));
   };
-  const load = async (resort = false) => {
-    clearTimeout(timer);
-    latestRequest += 1;
-    const requestId = latestRequest;
-    try {
-      const page = await get(`v1/batches?${new URLSearchParams({ prefix: prefix.value.trim(), undone: isUndone, limit: ROWS_MAX })}`);
-      const parts = await loadPending(page.batches);
-      if (requestId !== latestRequest) return;
-      [rows, pending] = [page.batches, parts];
-      const none = "No batch found. A batch sends a message when all of its parts are done.";
-      render(status, page.cursor ? `Showing the first ${ROWS_MAX}. Filter by name to find others.` : rows.length ? pluralize(rows.length, "batch", "batches") : none);
-      render(problem);
-      table.show(rows, resort);
-    } catch (error) {
-      if (requestId !== latestRequest) return;
-      render(problem, error.message);
-    }
-    timer = setTimeout(load, POLL_MS);
+  const load = async ({ isCurrent, isRequested }) => {
+    const page = await get(`v1/batches?${new URLSearchParams({ prefix: prefix.value.trim(), undone: isUndone, limit: ROWS_MAX })}`);
+    const parts = await loadPending(page.batches);
+    if (!isCurrent()) return;
+
+    [rows, pending] = [page.batches, parts];
+    const none = "No batch found. A batch sends a message when all of its parts are done.";
+    render(status, page.cursor ? `Showing the first ${ROWS_MAX}. Filter by name to find others.` : rows.length ? pluralize(rows.length, "batch", "batches") : none);
+    render(problem);
+    table.show(rows, isRequested);
   };
   draw();
-  load();
+  const poller = poll(table.element, load, { intervalMs: POLL_MS, onError: (error) => render(problem, error.message) });
   return {
     title: "Batches",
     element: h("div", { class: "full" }, h("div", { class: "bar" }, choice, prefix, status), problem, table.element),
     update: () => table.show(rows),
-    close() {
-      clearTimeout(timer);
-      latestRequest += 1;
-    },
   };
 };

@@ -94,7 +94,7 @@ const headings = () =>
     h("span", { class: "acts" }, "Remedy"),
   );
 
-/** Return `{element, update}`. With `onQueuePage`, rows show advice instead of the queue's name. */
+/** Return `{element, update, clear}`. With `onQueuePage`, rows show advice instead of the queue's name. */
 export const causeList = ({ onQueuePage = false } = {}) => {
   const sparklines = new Sparklines();
   const list = h("ul");
@@ -172,5 +172,10 @@ export const causeList = ({ onQueuePage = false } = {}) => {
     card.hidden = !entries.size;
     render(list, buildRows());
   };
-  return { element: card, update };
+  /** Remove all rows at once, because their subject no longer exists. */
+  const clear = () => {
+    entries.clear();
+    update([]);
+  };
+  return { element: card, update, clear };
 };

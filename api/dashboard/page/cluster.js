@@ -6,6 +6,7 @@ import { bytes, count, duration } from "./format.js";
 import { get, path } from "./http.js";
 import { live } from "./live_state.js";
 import { mayManageCluster } from "./permissions.js";
+import { poll } from "./polling.js";
 import { standbyLag } from "./standby_lag.js";
 
 const POLL_MS = 3000;
@@ -61,10 +62,12 @@ export const cluster = () => {
     request.then((info) => standbyInfos.set(node.id, info));
     return standbyInfos.get(node.id);
   };
-  const load = async () => {
+  const load = async ({ isCurrent }) => {
     const optional = (route) => get(route).catch(() => null);
     const [status, restarts, backups] = await Promise.all([get("v1/cluster"), optional("v1/cluster/restarts"), optional("v1/cluster/backups")]);
     const infos = await Promise.all(status.nodes.map(infoOf));
+    if (!isCurrent()) return;
+
     const maxApplied = Math.max(...infos.map((info) => info?.applied_index ?? 0));
     const columns = { Node: "", Role: "", "Entries behind": "number", Version: "", Restart: "", "Free disk": "number", Data: "number", "Peer address": "" };
     if (mayManageCluster()) columns.Actions = "";
@@ -80,7 +83,6 @@ export const cluster = () => {
       button: "Transfer leadership",
       buildRequest: () => ({ method: "POST", path: "v1/cluster/leader", body: { node } }),
     });
-    load();
   };
   const remove = async (node) => {
     await requestDialog({
@@ -90,7 +92,6 @@ export const cluster = () => {
       name: node,
       buildRequest: () => ({ method: "DELETE", path: path`v1/cluster/nodes/${node}` }),
     });
-    load();
   };
   const add = async () => {
     await requestDialog({
@@ -108,15 +109,11 @@ export const cluster = () => {
         body: { id: values.id, peer_address: values.peer_address, ...(values.replaces && { replaces: values.replaces }) },
       }),
     });
-    load();
   };
-  const loadOrShowError = () => load().catch((error) => render(summary, error.message));
-  const timer = setInterval(loadOrShowError, POLL_MS);
-  loadOrShowError();
+  poll(list, load, { intervalMs: POLL_MS, onError: (error) => render(summary, error.message) });
   return {
     title: "Cluster",
     actions: [mayManageCluster() && h("button", { class: "main", click: add }, "Add a node")],
     element: h("div", {}, summary, list, verified, backedUp),
-    close: () => clearInterval(timer),
   };
 };

@@ -2,6 +2,7 @@
 
 import { h, render } from "./dom.js";
 import { curl, request } from "./http.js";
+import { reloadAll } from "./polling.js";
 
 /** Maximum number of curl commands that a dialog shows. */
 const COMMANDS_MAX = 20;
@@ -43,6 +44,8 @@ export const requestDialog = ({ title, text = "", fields = [], button, name, bui
     const status = h("p", { role: "status" });
     const progress = { running: false, stopped: false, onProgress: (text) => render(status, text) };
     let prepared = !prepare;
+    /** Even a request that has failed may have changed something. */
+    let wasSubmitted = false;
     const heading = h("h2", {}, title);
     const submitButton = h("button", { type: "submit", class: name ? "danger" : "main" }, button);
     const values = () => Object.fromEntries(new FormData(form));
@@ -60,6 +63,7 @@ export const requestDialog = ({ title, text = "", fields = [], button, name, bui
       event.preventDefault();
       submitButton.disabled = progress.running = true;
       progress.stopped = false;
+      wasSubmitted = true;
       try {
         const requests = buildRequest(values());
         end(await (send ? send(requests, progress) : request(requests.method, requests.path, requests.body)));
@@ -90,6 +94,7 @@ export const requestDialog = ({ title, text = "", fields = [], button, name, bui
     const end = (response) => {
       dialog.close();
       dialog.remove();
+      if (wasSubmitted) reloadAll();
       resolve(response);
     };
     document.body.append(dialog);

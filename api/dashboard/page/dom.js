@@ -59,13 +59,18 @@ export const actionTable = (columns, rows) => {
 const events = (node) => Object.keys(node[LISTENERS] ?? {}).join();
 const isReusable = (old, fresh) => old.nodeName === fresh.nodeName && old.dataset?.key === fresh.dataset?.key && events(old) === events(fresh);
 
-/** Patch the node `old` to equal `fresh`. Text in which the user has selected something is left unchanged. */
+/**
+ * Patch the node `old` to equal `fresh`. Text in which the user has selected something is left unchanged. So is an element with `data-keep`, which
+ * has a state of its own: only another `data-key` replaces it.
+ */
 const patch = (old, fresh) => {
   if (old.nodeType === Node.TEXT_NODE) {
     const selection = getSelection();
     if (old.data !== fresh.data && (selection.isCollapsed || !selection.containsNode(old, true))) old.data = fresh.data;
     return;
   }
+  if (old.hasAttribute("data-keep")) return;
+
   for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name) && !PRESERVED_ATTRIBUTES.has(name)) old.removeAttribute(name);
   for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value && !PRESERVED_ATTRIBUTES.has(name)) old.setAttribute(name, value);
   if (old.style.cssText !== fresh.style.cssText) old.style.cssText = fresh.style.cssText; // the content security policy forbids setting the attribute

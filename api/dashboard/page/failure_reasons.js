@@ -4,6 +4,7 @@ import { deadLetterQueueOf } from "./dead_letter_counts.js";
 import { h, simpleTable } from "./dom.js";
 import { count, time } from "./format.js";
 import { get, path } from "./http.js";
+import { revisionOf } from "./live_state.js";
 import { runBulkAction } from "./message_actions.js";
 import { may } from "./permissions.js";
 import { polled, scrollRegion } from "./polling.js";
@@ -20,14 +21,14 @@ const STATES = { redrive: "ready", retry: "delayed", delete: "any" };
 
 /**
  * Return an async function that reads the reasons of the queue, and returns their table, or null if there are none. With an `origin`, the table counts
- * and changes only the dead letters of that queue. `view` returns the `{element, load}` that shows the table.
+ * and changes only the dead letters of that queue. `view` returns the `{element}` that shows the table.
  */
 const reasonTable = (queue, view, { origin = "", rowsMax = Infinity }) => {
   const tabUrl = urlOf("queues", queue, "reasons");
   const stable = stableRows(() => view().element, (item) => item.reason);
-  const act = (action, reason) => async () => {
+  const act = (action, reason) => () => {
     const targets = { messages: [], cursor: "", by: { state: STATES[action], text: "", reason, origin }, autoSubmit: action !== "delete", onlyFailed: action === "delete" };
-    if (await runBulkAction(queue, action, targets)) view().load();
+    return runBulkAction(queue, action, targets);
   };
   const button = (action, text, reason) => h("button", { class: action === "delete" ? "danger" : null, click: act(action, reason) }, text);
   const originLinks = (origins = {}) => {
@@ -86,15 +87,13 @@ export const reasons = (queue, { origin = "" }) => {
     const scope = origin && h("p", {}, `Only the dead letters of ${origin}. `, h("a", { href: urlOf("queues", queue, "reasons") }, "Show all"));
     const none = !own && !dead && h("p", { class: "quiet" }, "No message here has failed with a reason.");
     return [scope, h("div", {}, own), dead, none];
-  }, POLL_MS);
+  }, { intervalMs: POLL_MS, revision: () => revisionOf(queue, ...deadTables.keys()) });
   return tab;
 };
 
-/** Return the most frequent reasons of a dead-letter queue, for its first tab. `onChange` is called after an action. */
-export const topReasons = (queue, onChange) => {
-  const list = polled(
-    reasonTable(queue, () => ({ element: list.element, load: onChange }), { rowsMax: TOP_REASONS }),
-    POLL_MS,
-  );
+/** Return the most frequent reasons of a dead-letter queue, for its first tab. */
+export const topReasons = (queue) => {
+  const read = reasonTable(queue, () => list, { rowsMax: TOP_REASONS });
+  const list = polled(read, { intervalMs: POLL_MS, revision: () => revisionOf(queue) });
   return list;
 };

@@ -1,5 +1,7 @@
 // Keeps live-updating lists from moving while the user interacts with them, so that a click never lands on another row's button.
 
+import { pollAround } from "./polling.js";
+
 const hasPointer = matchMedia("(hover: hover)");
 
 /** Two clicks within this time and distance count as one double click. */
@@ -7,6 +9,8 @@ const DOUBLE_CLICK_MS = 500;
 const DOUBLE_CLICK_PIXELS = 8;
 /** A list counts as in use for this long after a click, until the browser has updated what the pointer hovers over. */
 const CLICKED_MS = 1000;
+/** How often a list that holds removed rows is checked for the end of its use. */
+const RELEASE_CHECK_MS = 250;
 
 let last = { control: null, identity: "", at: -Infinity, x: 0, y: 0 };
 
@@ -48,17 +52,24 @@ export const keepOrder = (rows, before, key) => {
 
 /**
  * Return `{stabilize, isGone}`. `stabilize` gets the list's current rows after each poll, and returns the rows to show. While the list is in use,
- * rows keep their positions, even rows that no longer exist: `isGone` identifies those.
+ * rows keep their positions, even rows that no longer exist: `isGone` identifies those. They leave as soon as the list is no longer in use.
  */
 export const stableRows = (list, key) => {
   let shown = [];
   let gone = new Set();
+  let timer;
+  const awaitRelease = () => {
+    clearTimeout(timer);
+    if (!gone.size || !list().isConnected) return;
+    timer = setTimeout(() => (inUse(list()) ? awaitRelease() : pollAround(list())), RELEASE_CHECK_MS);
+  };
   const stabilize = (rows, resort = false) => {
     const keys = new Set(rows.map(key));
     const isFrozen = !resort && shown.length > 0 && inUse(list());
     const removed = isFrozen ? shown.filter((row) => !keys.has(key(row))) : [];
     gone = new Set(removed.map(key));
     shown = isFrozen ? keepOrder([...rows, ...removed], shown.map(key), key) : rows;
+    awaitRelease();
     return shown;
   };
   return { stabilize, isGone: (row) => gone.has(key(row)) };

@@ -208,7 +208,6 @@ const charts = (recent, url, { read = readHistory, coversSameQueues = () => true
 
   return {
     element: h("div", { class: "charts" }, both.map((item) => item.element)),
-    load,
     update() {
       if (!live.complete) return;
       const hasChanged = live.leader !== null && state() !== loadedState;

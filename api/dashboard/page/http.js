@@ -118,6 +118,9 @@ export const get = async (path) => {
   }
 };
 
+/** Return the response of a request, or null if a node has responded with 404. A proxy's 404 says nothing about the resource. */
+export const unlessMissing = (reading) => reading.catch((error) => (error.status === 404 && error.fields.type ? null : Promise.reject(error)));
+
 /** Return all items of the list v1/`name`, following its pagination. */
 export const getAll = async (name) => {
   const items = [];

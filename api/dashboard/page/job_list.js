@@ -5,17 +5,14 @@ import { count, pluralize } from "./format.js";
 import { get } from "./http.js";
 import { actionsFor, runJobAction } from "./job_actions.js";
 import { countText, deadCountText, listedCounts, liveCounts } from "./job_counts.js";
+import { jobReader } from "./job_reader.js";
 import { columnsOf, JOB_STATES } from "./job_states.js";
-import { listedJobPanel } from "./listed_job_panel.js";
 import { live } from "./live_state.js";
-import { isPermanent } from "./polling.js";
+import { isPermanent, poll } from "./polling.js";
 import { storeFilter, urlOf, withFilter } from "./routing.js";
 import { followRowLink, sidePanel } from "./side_panel.js";
 import { Table } from "./table.js";
 
-const POLL_MS = 5000;
-/** The pause between two loads is at least this many times the duration of a load, which keeps the node's share small. */
-const PAUSE_FACTOR = 10;
 /** A load stops after this many jobs or requests, until the user continues it. */
 const JOBS_MAX = 300;
 const REQUESTS_MAX = 8;
@@ -79,9 +76,6 @@ export const jobList = ({ filter: initial }) => {
   const state = stateIn(initial);
   /** The listing on the screen. */
   let shown = null;
-  /** Incremented for each load, so that an outdated load exits. */
-  let generation = 0;
-  let timer;
   /** State -> the text of its number of jobs. */
   let counts = {};
   /** The keys of the selected jobs. Rows are virtual, and polls replace the jobs. */
@@ -102,9 +96,9 @@ export const jobList = ({ filter: initial }) => {
   const actions = h("div", { class: "buttons" });
   const outcome = h("p", { class: "notice-box", role: "status", hidden: true });
   const suggestions = h("datalist", { id: "job-queues" });
-  const more = h("button", { hidden: true, click: () => load(shown) }, "Find more");
-  const refresh = h("button", { hidden: true, click: () => load() }, "Refresh");
-  const reload = debounce(250, () => queue.isConnected && load(undefined, true));
+  const more = h("button", { hidden: true, click: () => poller.reload({ previous: shown }) }, "Find more");
+  const refresh = h("button", { hidden: true, click: () => poller.reload() }, "Refresh");
+  const reload = debounce(250, () => queue.isConnected && poller.reload());
   const storeUrl = () => storeFilter({ state, ...query(), job: panel.opened });
   const onInput = () => {
     storeUrl();
@@ -151,7 +145,6 @@ export const jobList = ({ filter: initial }) => {
     clearSelection();
     outcome.hidden = false;
     render(outcome, sentence);
-    load(undefined, true);
   };
   const clearSelection = () => {
     selected.clear();
@@ -182,49 +175,36 @@ export const jobList = ({ filter: initial }) => {
   };
 
   /** Continue `previous`, or else start again. A poll replaces the list only when it is done, so that the list does not flicker. */
-  const load = async (previous, isNew = false) => {
-    clearTimeout(timer);
-    generation += 1;
-    const ownGeneration = generation;
+  const load = async ({ previous, isCurrent, isRequested }) => {
     const listing = previous ?? new Listing({ status: state, ...query() });
-    const [enough, began] = [listing.jobs.size + JOBS_MAX, performance.now()];
-    let polls = !previous; // a poll would drop what the user has loaded
-    refresh.hidden = polls;
-    try {
-      // Any queue may have the newest dead letter.
-      const wantsMore = (requests) => (state === "dead" && !listing.hasVisitedAll) || (requests < REQUESTS_MAX && listing.jobs.size < enough);
-      for (let requests = 0; listing.cursors.length && wantsMore(requests); requests += 1) {
-        await listing.readPage();
-        if (ownGeneration !== generation) return;
-        if (isNew || previous) show(listing, true, true);
-      }
-      show(listing, false, false);
-      const others = await listedCounts(conditions(), state).catch(() => ({}));
-      if (ownGeneration !== generation) return;
-      counts = { ...others, ...(state !== "finished" && { [state]: countText(listing.jobs.size, !listing.cursors.length) }) };
-      showTabs();
-    } catch (error) {
-      if (ownGeneration !== generation) return;
-      const problem = error.status === 404 ? `There is no queue ${conditions().queue}.` : error.message;
-      if (isPermanent(error)) {
-        polls = false;
-        show(new Listing({}), true, true);
-      }
-      render(status, h("span", { class: "problem" }, problem));
+    const enough = listing.jobs.size + JOBS_MAX;
+    refresh.hidden = !previous;
+
+    // Any queue may have the newest dead letter.
+    const wantsMore = (requests) => (state === "dead" && !listing.hasVisitedAll) || (requests < REQUESTS_MAX && listing.jobs.size < enough);
+    for (let requests = 0; listing.cursors.length && wantsMore(requests); requests += 1) {
+      await listing.readPage();
+      if (!isCurrent()) return;
+      if (isRequested) show(listing, true, true);
     }
-    if (polls) timer = setTimeout(load, Math.max(POLL_MS, PAUSE_FACTOR * (performance.now() - began)));
+    show(listing, false, false);
+
+    const others = await listedCounts(conditions(), state).catch(() => ({}));
+    if (!isCurrent()) return;
+    counts = { ...others, ...(state !== "finished" && { [state]: countText(listing.jobs.size, !listing.cursors.length) }) };
+    showTabs();
+  };
+  const showError = (error) => {
+    if (isPermanent(error)) show(new Listing({}), true, true);
+    render(status, h("span", { class: "problem" }, error.status === 404 ? `There is no queue ${conditions().queue}.` : error.message));
   };
 
-  const changed = () => {
-    panel.open(null);
-    if (queue.isConnected) load(undefined, true);
-  };
   const panel = sidePanel({
     keys: () => table.rows.map(keyOf),
     idOf: (key) => parseKey(key).id,
-    load(key, controls) {
+    readerOf(key) {
       const handlerName = table.rows.find((job) => keyOf(job) === key)?.handler;
-      return listedJobPanel({ ...parseKey(key), state }, { ...controls, changed, handler: handlerName });
+      return jobReader({ ...parseKey(key), handler: handlerName, isFinished: state === "finished", searchesArchive: true });
     },
     change() {
       storeUrl();
@@ -234,7 +214,8 @@ export const jobList = ({ filter: initial }) => {
   });
 
   showFilter();
-  load(undefined, true);
+  // A poll would drop what the user has loaded with "Find more".
+  const poller = poll(status, load, { isScan: true, isHeld: () => !refresh.hidden, onError: showError });
   panel.open(initial.job);
   const bar = h("div", { class: "bar filters" }, queue, handler, timedOutField, suggestions, status, more, refresh, actions);
   return {
@@ -246,10 +227,6 @@ export const jobList = ({ filter: initial }) => {
       showTabs();
       if (shown) table.show([...shown.jobs.values()]);
     },
-    close() {
-      clearTimeout(timer);
-      generation += 1;
-      panel.dispose();
-    },
+    close: panel.dispose,
   };
 };

@@ -61,6 +61,10 @@ export const rateOf = (queue, name) => {
   return ((last.totals[name] - first.totals[name]) * 1000) / Math.max(now - since, 1000);
 };
 
+/** Return a text that changes when the messages of one of these queues change, or when one is created, paused or deleted. */
+export const revisionOf = (...names) =>
+  JSON.stringify(names.map((name) => live.queues.get(name)).map((queue) => queue && [queue.ready, queue.leased, queue.delayed, queue.paused, queue.totals]));
+
 const seen = new Set();
 
 const eventHandlers = {

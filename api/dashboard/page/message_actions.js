@@ -3,7 +3,7 @@
 import { field, notice, requestDialog } from "./dialog.js";
 import { h, render } from "./dom.js";
 import { count, pluralize } from "./format.js";
-import { path, request } from "./http.js";
+import { path, request, unlessMissing } from "./http.js";
 import { describeSearch, findMessages, isMessageId, readMessage } from "./message_search.js";
 import { isRetry, lastError } from "./message_state.js";
 import { may } from "./permissions.js";
@@ -80,9 +80,8 @@ const conditionOf = (message) => [message.id, kindOf(message).one, isFailed(mess
 
 /** Return the messages with these ids, without those that no longer exist. */
 const readMessages = async (queue, ids) => {
-  const unlessGone = (error) => (error.status === 404 && error.fields.type ? null : Promise.reject(error));
   const messages = [];
-  for (const id of ids) messages.push(await readMessage(queue, id).catch(unlessGone));
+  for (const id of ids) messages.push(await unlessMissing(readMessage(queue, id)));
   return messages.filter(Boolean);
 };
 
@@ -183,22 +182,21 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
 
 const mayCancel = (queue) => may("consume", queue) || may("cancel", queue);
 
-/** Return the button that cancels a live message, if the token may do so. `changed` is called after the cancellation. */
-export const cancelMessageButton = (queue, message, changed) => {
+/** Return the button that cancels a live message, if the token may do so. */
+export const cancelMessageButton = (queue, message) => {
   const cancel = async () => {
-    const response = await requestDialog({
+    await requestDialog({
       title: `Cancel ${message.id}?`,
       text: message.state === "leased" ? "Its worker is told to stop. If it does not, it may still finish the work." : "The message is removed from its queue, and no worker gets it.",
       button: "Cancel the message",
       buildRequest: () => ({ method: "POST", path: path`v1/queues/${queue}/messages/${message.id}/cancel`, body: {} }),
     });
-    if (response) changed();
   };
   return !message.cancelled && mayCancel(queue) && h("button", { type: "button", class: "cancel", click: cancel }, "Cancel the message");
 };
 
-/** Return the button that cancels the later steps of a message's `history`, if one of them waits or runs. `changed` is called after the cancellation. */
-export const cancelChainButton = (history, changed) => {
+/** Return the button that cancels the later steps of a message's `history`, if one of them waits or runs. */
+export const cancelChainButton = (history) => {
   const cancel = async () => {
     const response = await requestDialog({
       title: `Cancel the chain of ${history.now_id}?`,
@@ -207,7 +205,6 @@ export const cancelChainButton = (history, changed) => {
       buildRequest: () => ({ method: "POST", path: `${path`v1/queues/${history.queue}/messages/${history.now_id}/cancel`}?chain=true`, body: {} }),
     });
     if (response?.state === "finished") notice("Nothing was cancelled: no step waits or runs, except error callbacks.");
-    if (response) changed();
   };
   const isUnfinished = (step) => ["ready", "delayed", "leased"].includes(step.state) && mayCancel(step.queue);
   return (history.chain ?? []).some(isUnfinished) && mayCancel(history.queue) && h("button", { type: "button", class: "cancel", click: cancel }, "Cancel the chain");

@@ -1,23 +1,38 @@
 // The side panel for one message: its body, its last error, its logs, its history, and the actions on it.
 
-import { loadedAttemptLogs } from "./attempt_logs.js";
 import { notice, requestDialog } from "./dialog.js";
 import { h } from "./dom.js";
 import { endLease } from "./end_leases.js";
 import { path, request } from "./http.js";
 import { cancelMessageButton, hasChanged } from "./message_actions.js";
-import { messageContent } from "./message_content.js";
+import { messageBody, messageContent } from "./message_content.js";
 import { editMessage, mayEdit } from "./message_edit.js";
-import { messageHistory } from "./message_history.js";
+import { historyEvents, openThereLink } from "./message_history.js";
 import { lastError } from "./message_state.js";
 import { may } from "./permissions.js";
 import { urlOf } from "./routing.js";
 import { panelHeading } from "./side_panel.js";
 import { signalButton } from "./signals.js";
 
-/** Return the panel. `controls` are those of `panelHeading`, and `changed`, which is called after an action. */
-export const messagePanel = (queue, message, controls) => {
-  const { changed } = controls;
+const historySection = (id, history, message) =>
+  h(
+    "div",
+    { "data-key": "history" },
+    h("h2", {}, h("a", { href: urlOf("messages", id) }, "What happened to it")),
+    history.error ? h("p", { class: "quiet" }, history.error.message) : historyEvents(history, message),
+  );
+
+/** A key keeps a patch from turning the focused button into another one. */
+const withKey = (button) => {
+  button.dataset.key = button.textContent;
+  return button;
+};
+
+/**
+ * Return `{label, above, below}`: the parts of the panel around the logs. `history` has an `error` if it could not be read. `controls` are those of
+ * `panelHeading`.
+ */
+export const messagePanel = (queue, message, history, controls) => {
   const actionButton = (action, text) => {
     const buildRequest = () => ({ method: "POST", path: path`v1/queues/${queue}/messages/${action}`, body: { ids: [message.id] } });
     const send = async (item) => {
@@ -29,33 +44,49 @@ export const messagePanel = (queue, message, controls) => {
       if (!response) return;
       const [{ status }] = response.results;
       if (status !== "done") notice(`Nothing was changed: the message is ${status}.`);
-      changed();
     };
     return h("button", { type: "button", class: action === "delete" ? "danger" : null, click: onClick }, text);
   };
   const isEditable = ["ready", "delayed"].includes(message.state) && may("admin", queue);
   const error = lastError(message);
-  return h(
-    "aside",
-    { class: "card panel", tabindex: "-1", "aria-label": `Message ${message.id}` },
-    panelHeading(message, controls),
-    h(
-      "div",
-      { class: "buttons" },
-      message.state === "leased" &&
-        may("admin", queue) &&
-        h("button", { type: "button", click: async () => (await endLease(queue, message.id)) && changed() }, "End the lease"),
-      message.state === "leased" && cancelMessageButton(queue, message, changed),
-      message.waiting && signalButton(queue, message.wait_for, changed),
-      isEditable && message.state === "delayed" && actionButton("ready", message.waiting ? "Time out now" : "Make ready now"),
-      isEditable && message.dead_letter && actionButton("redrive", "Redrive"),
-      mayEdit(queue, message) && h("button", { type: "button", click: async () => (await editMessage(queue, message.id)) && changed() }, "Edit and send again"),
-      isEditable && actionButton("delete", "Delete"),
-    ),
-    error && h("section", {}, h("h2", {}, "Last error"), h("p", { class: "problem error" }, error)),
-    loadedAttemptLogs(message),
-    messageContent(message),
-    h("h2", {}, h("a", { href: urlOf("messages", message.id) }, "What happened to it")),
-    messageHistory(message.id, message),
-  );
+  const buttons = [
+    message.state === "leased" && may("admin", queue) && h("button", { type: "button", click: () => endLease(queue, message.id) }, "End the lease"),
+    message.state === "leased" && cancelMessageButton(queue, message),
+    message.waiting && signalButton(queue, message.wait_for),
+    isEditable && message.state === "delayed" && actionButton("ready", message.waiting ? "Time out now" : "Make ready now"),
+    isEditable && message.dead_letter && actionButton("redrive", "Redrive"),
+    mayEdit(queue, message) && h("button", { type: "button", click: () => editMessage(queue, message.id) }, "Edit and send again"),
+    isEditable && actionButton("delete", "Delete"),
+  ];
+  return {
+    label: `Message ${message.id}`,
+    above: [
+      panelHeading(message, controls),
+      h("div", { class: "buttons", "data-key": "actions" }, buttons.filter(Boolean).map(withKey)),
+      error && h("section", { "data-key": "error" }, h("h2", {}, "Last error"), h("p", { class: "problem error" }, error)),
+    ],
+    below: [h("div", { "data-key": "content" }, messageContent(message)), historySection(message.id, history, message)],
+  };
+};
+
+/**
+ * Return the parts for a message that has left its queue: what became of it, and no actions. `lastSeen` is the message as the panel has shown it, and
+ * `status` what the queue still knows of it. Both may be null.
+ */
+export const departedMessagePanel = (queue, { id, lastSeen, status }, history, controls) => {
+  const fate = history.error ? null : [history.text, " ", openThereLink(history)];
+  const hasResult = status?.state === "acked" && status.body.text !== "null";
+  const source = lastSeen ?? (status?.state !== "acked" && status?.body.text !== "null" && status);
+  return {
+    label: `Message ${id}`,
+    above: [
+      panelHeading(source || { id, deliveries: 0, has_body: false }, controls),
+      h("p", { class: "notice-box", role: "status", "data-key": "fate" }, `The message ${id} is no longer in ${queue}. `, fate),
+    ],
+    below: [
+      hasResult && h("div", { "data-key": "result" }, messageBody(status, "Result")),
+      source && h("div", { "data-key": "content" }, messageBody(source, "Body")),
+      !history.error && historySection(id, history, null),
+    ],
+  };
 };

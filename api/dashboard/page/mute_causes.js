@@ -33,12 +33,11 @@ export const mute = (queue, type) =>
     types: (muted) => [...muted.filter((other) => other !== type), type],
   });
 
-/** Render the problem types that are muted for a queue, with Unmute buttons. `onChange` runs after the dialog closes. */
-export const mutedTypes = (queue, muted, onChange) => {
-  const unmute = (type) => async () => {
+/** Render the problem types that are muted for a queue, with Unmute buttons. */
+export const mutedTypes = (queue, muted) => {
+  const unmute = (type) => () => {
     const title = `List “${causeTitle({ type })}” again for ${queue}?`;
-    await change(queue, { title, button: "Unmute", types: (current) => current.filter((other) => other !== type) });
-    onChange();
+    return change(queue, { title, button: "Unmute", types: (current) => current.filter((other) => other !== type) });
   };
   const item = (type) => h("span", { "data-key": type }, causeTitle({ type }), may("admin", queue) && h("button", { class: "link", click: unmute(type) }, "Unmute"));
   return muted.length > 0 && h("p", { class: "quiet" }, "Muted: ", muted.map((type, index) => [index > 0 && ", ", item(type)]));

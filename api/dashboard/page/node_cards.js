@@ -4,9 +4,9 @@ import { h, render } from "./dom.js";
 import { bytes, duration, pluralize } from "./format.js";
 import { get, path } from "./http.js";
 import { live } from "./live_state.js";
+import { poll } from "./polling.js";
 import { standbyLag } from "./standby_lag.js";
 
-const POLL_MS = 5000;
 /** A node that takes longer than this to respond is shown as slow. */
 const SLOW_SECONDS = 0.5;
 
@@ -22,7 +22,7 @@ const commitSeconds = (info, previous) => {
   return entries > 0 ? (info.commit_seconds - (previous?.commit_seconds ?? 0)) / entries : null;
 };
 
-/** Return `{element, update, close}`: a card for each node, the leader first. */
+/** Return `{element, update}`: a card for each node, the leader first. */
 export const nodeCards = () => {
   const element = h("ul", { class: "nodes card", "aria-label": "Nodes" });
   /** Node id -> the node's last report about itself, with the response time in `seconds`. */
@@ -67,17 +67,15 @@ export const nodeCards = () => {
       info && h("progress", { class: disks.get(node.id), max: size, value: size - info.disk_free_bytes, "aria-label": "Disk" }),
     );
   };
-  const timer = setInterval(load, POLL_MS);
-  load();
+  const poller = poll(element, load);
   return {
     element,
     update(causes) {
-      if (!hasLoaded) load();
+      if (!hasLoaded) poller.reload();
       disks = new Map((causes ?? []).filter((item) => item.type === "disk").map((item) => [item.node, item.level]));
       const nodes = live.nodes.toSorted((a, b) => (b.id === live.leader) - (a.id === live.leader) || (a.id < b.id ? -1 : 1));
       const noLeader = h("li", { "data-key": "", class: "unreachable" }, h("strong", {}, "No leader"));
       render(element, !live.leader && nodes.length > 0 && noLeader, nodes.map(card));
     },
-    close: () => clearInterval(timer),
   };
 };

@@ -30,6 +30,5 @@ export const overview = () => {
       busiest.update();
       nodes.update(causes);
     },
-    close: nodes.close,
   };
 };

@@ -1,12 +1,13 @@
 // The Finished tab of a queue: its archived jobs, filtered by time, outcome, worker and text, with a side panel for one job.
 
 import { debounce, h, render } from "./dom.js";
-import { archiveNotes, findFinished, finishedTable, isRecording, mayReadArchive, NO_RIGHTS, readFinished } from "./finished_job_list.js";
-import { finishedJobPanel, OUTCOMES } from "./finished_job_panel.js";
+import { archiveNotes, finishedTable, isRecording, mayReadArchive, NO_RIGHTS, readFinished } from "./finished_job_list.js";
+import { OUTCOMES } from "./finished_job_panel.js";
 import { count } from "./format.js";
 import { inUse } from "./freeze_rows_on_hover.js";
+import { jobReader } from "./job_reader.js";
 import { isMessageId } from "./message_search.js";
-import { isPermanent } from "./polling.js";
+import { poll } from "./polling.js";
 import { mayReplay, replay } from "./replays.js";
 import { storeFilter, urlOf, withFilter } from "./routing.js";
 import { sidePanel } from "./side_panel.js";
@@ -57,14 +58,13 @@ export const finished = (queue, initial) => {
   /** Whether the list follows new jobs. A filtered list does not, because each request may scan the whole archive. */
   let isLive = false;
   let isLoading = false;
-  let latestRequest = 0;
   const status = h("span", { class: "quiet", role: "status" });
   const problem = h("p", { class: "problem", role: "alert" });
   const notes = h("div");
   const list = h("div");
-  const more = h("button", { hidden: true, click: () => load(page.cursor) }, "Show more");
+  const more = h("button", { hidden: true, click: () => poller.reload({ cursor: page.cursor }) }, "Show more");
   const replayButton = mayReplay(queue) && h("button", { click: () => replay(queue, selection(fields.read())) }, "Replay");
-  const actions = h("div", { class: "buttons" }, h("button", { click: () => load() }, "Refresh"), replayButton);
+  const actions = h("div", { class: "buttons" }, h("button", { click: () => poller.reload() }, "Refresh"), replayButton);
 
   const isFiltered = () => Object.values(filter).some(Boolean);
   const statusText = () => {
@@ -82,31 +82,26 @@ export const finished = (queue, initial) => {
   };
 
   /** Show the first page, or append the page at `cursor`. A search may need many requests to fill a page. */
-  const load = async (cursor = null) => {
-    latestRequest += 1;
-    const requestId = latestRequest;
+  const load = async ({ cursor = null, isCurrent }) => {
     const jobs = cursor ? [...page.messages] : [];
     const wanted = jobs.length + PAGE_SIZE;
     isLive = !cursor && !isFiltered();
     isLoading = true;
-    try {
-      while (isLoading) {
-        const result = await readFinished(queue, { ...selection(filter), limit: wanted - jobs.length, cursor });
-        if (requestId !== latestRequest) return;
-        jobs.push(...result.messages);
-        cursor = result.cursor;
-        page = { ...result, messages: jobs };
-        isLoading = cursor !== null && jobs.length < wanted;
-        render(problem);
-        draw();
-      }
-    } catch (error) {
-      if (requestId !== latestRequest) return;
-      isLoading = false;
-      isLive &&= !isPermanent(error);
-      render(status);
-      render(problem, error.message);
+    while (isLoading) {
+      const result = await readFinished(queue, { ...selection(filter), limit: wanted - jobs.length, cursor });
+      if (!isCurrent()) return;
+      jobs.push(...result.messages);
+      cursor = result.cursor;
+      page = { ...result, messages: jobs };
+      isLoading = cursor !== null && jobs.length < wanted;
+      render(problem);
+      draw();
     }
+  };
+  const showError = (error) => {
+    isLoading = false;
+    render(status);
+    render(problem, error.message);
   };
   /** Apply the filter in the fields. The old list is removed at once, so that it is never taken for the new filter's result. */
   const search = () => {
@@ -117,37 +112,29 @@ export const finished = (queue, initial) => {
     more.hidden = true;
     render(list);
     render(status, "Searching …");
-    load();
+    poller.reload();
   };
 
   const panel = sidePanel({
     keys: () => page?.messages.map((job) => job.id) ?? [],
-    async load(id, controls) {
-      const job = page?.messages.find((item) => item.id === id) ?? (await findFinished(queue, id, controls.isOpen));
-      return finishedJobPanel(queue, job, controls);
-    },
+    readerOf: (id) => jobReader({ queue, id, isFinished: true, archived: page?.messages.find((item) => item.id === id) }),
     change() {
       storeFilter({ ...filter, job: panel.opened });
       draw();
     },
   });
 
-  const timer = setInterval(() => isLive && !isLoading && !panel.opened && !inUse(list) && load(), POLL_MS);
-  load();
+  const isHeld = () => !isLive || Boolean(panel.opened) || inUse(list);
+  const poller = poll(list, load, { intervalMs: POLL_MS, isHeld, onError: showError });
   panel.open(initial.job);
   const bars = [h("div", { class: "bar filters" }, fields.what, actions), h("div", { class: "bar" }, fields.when, status)];
   return {
     element: h("div", { class: "with-panel" }, h("div", {}, bars, problem, notes, list, more), panel.element),
-    load: () => load(),
     navigate(next) {
       fields.write(next);
       if (JSON.stringify(fields.read()) !== JSON.stringify(filter)) search();
       panel.open(next.job);
     },
-    close() {
-      latestRequest += 1;
-      clearInterval(timer);
-      panel.dispose();
-    },
+    close: panel.dispose,
   };
 };

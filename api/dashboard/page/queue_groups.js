@@ -23,16 +23,9 @@ export const groups = (queue) => {
   const stable = stableRows(() => tab.element, (group) => group.group);
   const more = async () => {
     pages += 1;
-    await tab.load();
+    await tab.reload();
   };
-  const end = (message) => async () => {
-    await endLease(queue, message);
-    tab.load();
-  };
-  const resume = ({ group, pause }) => async () => {
-    await (pause.failed_message ? skipFailed(queue, group, pause.failed_message) : togglePause(queue, true, group));
-    tab.load();
-  };
+  const resume = ({ group, pause }) => () => (pause.failed_message ? skipFailed(queue, group, pause.failed_message) : togglePause(queue, true, group));
   const messages = (filter) => withFilter(urlOf("queues", queue), { state: "any", ...filter });
   const groupLink = ({ group }) => (group ? h("a", { class: "name", href: messages({ group }) }, group) : h("span", { class: "quiet" }, "(no group key)"));
   const firstMessage = ({ message, worker, delayed }) => {
@@ -55,7 +48,7 @@ export const groups = (queue) => {
       h(
         "td",
         { class: "row-buttons" },
-        group.message && may("admin", queue) && Date.now() - group.leased_at_ms > END_BUTTON_DELAY_MS && h("button", { click: end(group.message) }, "End lease"),
+        group.message && may("admin", queue) && Date.now() - group.leased_at_ms > END_BUTTON_DELAY_MS && h("button", { click: () => endLease(queue, group.message) }, "End lease"),
         group.pause && may("admin", queue) && h("button", { click: resume(group) }, group.pause.failed_message ? "Skip" : "Resume"),
       ),
     );

@@ -5,6 +5,7 @@ import { h } from "./dom.js";
 import { topReasons } from "./failure_reasons.js";
 import { archiveNotes, finishedTable, isRecording, mayReadArchive, NO_RIGHTS, readFinished } from "./finished_job_list.js";
 import { inUse } from "./freeze_rows_on_hover.js";
+import { live } from "./live_state.js";
 import { may } from "./permissions.js";
 import { polled } from "./polling.js";
 import { messages } from "./queue_messages.js";
@@ -18,11 +19,11 @@ const latestFinished = (queue) => {
   const tabUrl = urlOf("queues", queue, "finished");
   let page = null;
   const list = polled(async () => {
-    if (!page?.messages.length || !inUse(list.element)) page = await readFinished(queue, { limit: ROWS });
+    page = await readFinished(queue, { limit: ROWS });
     if (!page.messages.length) return [isRecording(page) && h("p", { class: "quiet" }, "No job has finished."), archiveNotes(queue, page)];
     const table = finishedTable(page.messages, (job) => withFilter(tabUrl, { job: job.id }));
     return [table, h("p", {}, h("a", { href: tabUrl }, "Show all, or filter")), archiveNotes(queue, page)];
-  }, POLL_MS);
+  }, { intervalMs: POLL_MS, revision: () => live.queues.has(queue), isHeld: () => page?.messages.length > 0 && inUse(list.element) });
   return list;
 };
 
@@ -35,16 +36,11 @@ export const jobs = (queue, filter) => {
   element.append(waiting.element, h("section", { class: "latest" }, h("h2", {}, "Latest finished jobs"), finished.element));
 
   let reasons = null;
-  const load = () => {
-    reasons?.load();
-    waiting.load?.();
-    finished.load?.();
-  };
   // The reasons cover the whole queue, so they must not stand above a filtered list.
   const showReasons = (current) => {
     const isFiltered = Object.keys(current).some((name) => name !== "message");
     if (!reasons && !isFiltered && may("read", queue) && deadLetterSources(queue).length) {
-      reasons = topReasons(queue, load);
+      reasons = topReasons(queue);
       element.prepend(reasons.element);
     }
     if (reasons) reasons.element.hidden = isFiltered;
@@ -53,15 +49,9 @@ export const jobs = (queue, filter) => {
   return {
     ...waiting,
     element,
-    load,
     update() {
       waiting.update?.();
       showReasons(currentRoute().filter);
-    },
-    close() {
-      reasons?.close();
-      waiting.close?.();
-      finished.close?.();
     },
   };
 };

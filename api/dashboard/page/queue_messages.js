@@ -4,14 +4,16 @@ import { deadLetterSources } from "./dead_letter_counts.js";
 import { debounce, h, render, simpleTable } from "./dom.js";
 import { mayReadArchive } from "./finished_job_list.js";
 import { age, clock, count, time } from "./format.js";
+import { inUse } from "./freeze_rows_on_hover.js";
 import { summaryOf } from "./job_call.js";
-import { live } from "./live_state.js";
+import { jobReader } from "./job_reader.js";
+import { live, revisionOf } from "./live_state.js";
 import { ACTIONS, runBulkAction } from "./message_actions.js";
 import { editMessage, mayEdit } from "./message_edit.js";
-import { messagePanel } from "./message_panel.js";
-import { CONDITIONS, findMessages, readMessage } from "./message_search.js";
+import { CONDITIONS, findMessages } from "./message_search.js";
 import { attemptsOf, isDead, isRetry, lastError, originOf, stateText } from "./message_state.js";
 import { may } from "./permissions.js";
+import { isPermanent, poll } from "./polling.js";
 import { storeFilter, urlOf, withFilter } from "./routing.js";
 import { followRowLink, sidePanel } from "./side_panel.js";
 
@@ -19,12 +21,15 @@ import { followRowLink, sidePanel } from "./side_panel.js";
 const attemptsText = (message) => (message.state === "leased" && !attemptsOf(message) ? "–" : count(attemptsOf(message)));
 
 const PAGE_SIZE = 50;
+/** A search that has taken more requests is repeated only by the user, or after an action. */
+const POLLED_REQUESTS_MAX = 4;
 const STATES = ["ready", "leased", "delayed", "any"];
 /** Columns that are shown only if some message has a value for them: label -> function that returns the value. */
 const OPTIONAL_COLUMNS = { Group: (message) => message.group, From: originOf, "Last error": lastError, Attempts: (message) => message.failures || message.dead_letter || isRetry(message) };
 const COLUMNS = { Selected: "check", Job: "", Id: "id", Group: "group", From: "origin", State: "state", "Last error": "error", Attempts: "number attempts", Age: "number age", Actions: "edit" };
 
 const stateCell = (message) => {
+  if (message.isGone) return h("td", { class: "state" }, "has left this list");
   if (message.worker) return h("td", { class: "state", title: message.worker }, `${message.worker}, ${age(message.leased_at_ms)}`);
   return h("td", { class: isDead(message) ? "state level stuck" : "state", title: message.due_ms ? time(message.due_ms) : null }, stateText(message));
 };
@@ -40,9 +45,12 @@ export const messages = (queue, initial) => {
   let wanted = parseSearch(initial);
   let shown = null;
   let page = { messages: [], cursor: null };
-  let latestRequest = 0;
+  /** A newer result, which waits until the list is no longer in use. */
+  let heldPage = null;
+  let requests = 0;
   const selected = new Set();
   const states = h("div", { class: "choice", role: "group", "aria-label": "State" });
+  const load = () => poller.reload();
   const search = h("input", {
     type: "search",
     placeholder: "Id, text, attribute, group, batch or reason",
@@ -56,7 +64,7 @@ export const messages = (queue, initial) => {
   const actions = h("div", { class: "buttons" });
   const table = h("div", { class: "scroll messages", tabindex: "0", role: "region", "aria-label": "Messages" });
   const more = h("button", { hidden: true, click: () => showMore() }, "Show more");
-  const refresh = h("button", { click: () => load() }, "Refresh");
+  const refresh = h("button", { click: load }, "Refresh");
   const finishedHint = h("p", { class: "quiet", hidden: true });
 
   const bar = h("div", { class: "bar" }, states, search, conditions, status, refresh, actions);
@@ -66,47 +74,75 @@ export const messages = (queue, initial) => {
   const filter = (message) => ({ ...wanted, state: wanted.state === "ready" && defaultState === "ready" ? "" : wanted.state, message });
   const messageUrl = (message) => withFilter(urlOf("queues", queue), filter(message));
 
-  const load = async (cursor = null) => {
-    latestRequest += 1;
-    const requestId = latestRequest;
+  const isInUse = () => selected.size > 0 || inUse(table);
+
+  const showStatus = ({ messages: found, cursor, at }) => {
+    const text = found.length ? `${count(found.length)} ${cursor ? "shown" : "found"}` : "None found";
+    render(status, at ? `${text}, ${clock(at)}` : `${count(found.length)} found, searching …`);
+  };
+  /** `result` has the time `at` if its search has ended. */
+  const showPage = (result) => {
+    page = result;
+    heldPage = null;
+    for (const id of selected) if (result.at && !page.messages.some((message) => message.id === id)) selected.delete(id);
+    showStatus(page);
+    draw();
+  };
+  /** Update the rows where they are. A result with a cursor cannot tell whether a missing message is gone. */
+  const holdPage = (result) => {
+    const fresh = new Map(result.messages.map((message) => [message.id, message]));
+    heldPage = result;
+    page = { ...page, messages: page.messages.map((message) => fresh.get(message.id) ?? { ...message, isGone: !result.cursor }) };
+    draw();
+  };
+
+  /** Append the page at `cursor`, or else search again, for as many messages as are shown. */
+  const loadPage = async ({ cursor = null, isCurrent, isRequested }) => {
+    const isRepeat = !cursor && isShown();
     const criteria = cursor ? shown : { ...wanted, newest: ["ready", "any"].includes(wanted.state) && deadLetterSources(queue).length > 0 };
-    const before = cursor ? page.messages : [];
-    const applyPage = (result, isFinal) => {
-      page = { messages: [...before, ...result.messages], cursor: result.cursor };
-      if (!cursor && isFinal) selected.clear();
-      const number = count(page.messages.length);
-      const text = page.messages.length ? `${number} ${page.cursor ? "shown" : "found"}` : "None found";
-      render(status, isFinal ? `${text}, ${clock(Date.now())}` : `${number} found, searching …`);
-      if (isFinal) shown = criteria;
-      draw();
+    const before = cursor ? page.messages.filter((message) => !message.isGone) : [];
+    const limit = isRepeat ? Math.max(page.messages.length, PAGE_SIZE) : PAGE_SIZE;
+    requests = cursor ? requests + 1 : 1;
+    const onProgress = (found) => {
+      if (!isCurrent()) return false;
+      requests += 1;
+      const partial = { messages: [...before, ...found], cursor: null };
+      if (!isRepeat) showPage(partial);
+      else if (isRequested) showStatus(partial);
+      return true;
     };
-    const onProgress = (result) => {
-      if (requestId === latestRequest) applyPage({ messages: result, cursor: null }, false);
-      return requestId === latestRequest;
-    };
-    try {
-      const result = await findMessages(queue, criteria, { cursor, limit: PAGE_SIZE, onProgress });
-      if (requestId === latestRequest) applyPage(result, true);
-    } catch (error) {
-      if (requestId !== latestRequest) return;
-      applyPage({ messages: [], cursor: null }, true);
-      render(status, error.message);
-    }
+
+    const found = await findMessages(queue, criteria, { cursor, limit, onProgress });
+    if (!isCurrent()) return;
+
+    const result = { messages: [...before, ...found.messages], cursor: found.cursor, at: Date.now() };
+    if (!isRepeat && !cursor) selected.clear();
+    shown = criteria;
+    if (!isRequested && page.messages.length > 0 && isInUse()) holdPage(result);
+    else showPage(result);
+  };
+  /** An error that may pass leaves the rows of the same search, and their selection. */
+  const showError = (error) => {
+    const keepsRows = isShown() && !isPermanent(error);
+    shown = keepsRows ? shown : wanted;
+    if (!keepsRows) showPage({ messages: [], cursor: null, at: Date.now() });
+    render(status, error.message);
   };
 
   /** Load the next page, and move the keyboard focus to its first message. */
   const showMore = async () => {
     const number = page.messages.length;
     const hasFocus = document.activeElement === more;
-    await load(page.cursor);
+    await poller.reload({ cursor: page.cursor });
     if (hasFocus) table.querySelectorAll("td.id a")[number]?.focus({ preventScroll: true });
   };
 
-  const loadDebounced = debounce(300, () => load());
+  const loadDebounced = debounce(300, load);
   /** Switch to a new search. Bulk actions are disabled until the list shows its results. */
   const setSearch = (criteria, startLoading) => {
     wanted = criteria;
-    latestRequest += 1;
+    poller.abandon();
+    heldPage = null;
     storeFilter(filter(panel.opened));
     if (!isShown()) render(status, "Searching …");
     drawStates();
@@ -115,9 +151,9 @@ export const messages = (queue, initial) => {
   };
 
   const act = async (action) => {
-    const chosen = page.messages.filter((message) => !selected.size || selected.has(message.id));
+    const chosen = page.messages.filter((message) => (selected.size ? selected.has(message.id) : !message.isGone));
     const targets = { messages: chosen, cursor: selected.size ? null : page.cursor, by: shown, selected: selected.size > 0 };
-    if (await runBulkAction(queue, action, targets)) load();
+    if (await runBulkAction(queue, action, targets)) selected.clear();
   };
   const toggle = (id) => (event) => {
     if (event.target.checked) selected.add(id);
@@ -150,7 +186,7 @@ export const messages = (queue, initial) => {
   const box = (id) => h("input", { type: "checkbox", "aria-label": `Select ${id}`, checked: selected.has(id), change: toggle(id) });
   const originLink = (origin) => h("a", { href: withFilter(urlOf("queues", queue), { ...filter(null), origin }), title: `Show only the dead letters of ${origin}` }, origin);
   const offersEdit = (message) => isDead(message) && mayEdit(queue, message);
-  const editButton = ({ id }) => h("button", { "aria-label": `Edit ${id}`, click: async () => (await editMessage(queue, id)) && load() }, "Edit");
+  const editButton = ({ id, isGone }) => h("button", { "aria-label": `Edit ${id}`, disabled: isGone, click: () => editMessage(queue, id) }, "Edit");
   const row = (columns) => (message) => {
     const cells = {
       Selected: h("td", { class: "check" }, box(message.id)),
@@ -164,7 +200,7 @@ export const messages = (queue, initial) => {
       Age: h("td", { class: "number age" }, age(message.enqueued_at_ms)),
       Actions: h("td", { class: "edit" }, offersEdit(message) && editButton(message)),
     };
-    return h("tr", { "data-key": message.id, "aria-current": message.id === panel.opened ? "true" : null }, Object.keys(columns).map((name) => cells[name]));
+    return h("tr", { "data-key": message.id, class: message.isGone ? "ended" : null, "aria-current": message.id === panel.opened ? "true" : null }, Object.keys(columns).map((name) => cells[name]));
   };
   const draw = () => {
     const optional = { ...OPTIONAL_COLUMNS, Actions: offersEdit };
@@ -178,13 +214,9 @@ export const messages = (queue, initial) => {
     drawActions();
   };
 
-  const changed = () => {
-    panel.open(null);
-    load();
-  };
   const panel = sidePanel({
     keys: () => page.messages.map((message) => message.id),
-    load: async (id, controls) => messagePanel(queue, await readMessage(queue, id), { ...controls, changed }),
+    readerOf: (id) => jobReader({ queue, id }),
     change() {
       storeFilter(filter(panel.opened));
       draw();
@@ -206,13 +238,14 @@ export const messages = (queue, initial) => {
   };
 
   adaptToQueue();
-  load();
+  const isHeld = () => !isShown() || requests > POLLED_REQUESTS_MAX;
+  const poller = poll(table, loadPage, { intervalMs: Infinity, revision: () => revisionOf(queue), isHeld, onError: showError });
   panel.open(initial.message);
   return {
     element: h("div", { class: "with-panel" }, h("div", {}, bar, table, more, finishedHint), panel.element),
-    load: () => load(),
     update() {
       if (adaptToQueue()) load();
+      if (heldPage && !isInUse()) showPage(heldPage);
       drawStates();
     },
     navigate(next) {

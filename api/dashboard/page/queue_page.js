@@ -11,6 +11,7 @@ import { live, rateOf } from "./live_state.js";
 import { menu } from "./menu.js";
 import { mutedTypes } from "./mute_causes.js";
 import { may, maySee } from "./permissions.js";
+import { poll } from "./polling.js";
 import { deleteQueue, enqueue, pauseText, purgeQueue, redriveAll, togglePause } from "./queue_actions.js";
 import { TABS } from "./queue_tabs.js";
 import { redriveProgress } from "./redrive_progress.js";
@@ -106,9 +107,9 @@ export const queue = (name, { parts, filter }) => {
   const causeView = causeList({ onQueuePage: true });
   const mutedView = h("div");
   const problem = h("p", { class: "problem", role: "alert" });
-  const redrive = redriveProgress(name, () => reload());
-  const undo = undoOffer(name, () => reload());
-  const bar = h("nav", { class: "tabs", "aria-label": "Tabs" });
+  const redrive = redriveProgress(name);
+  const undo = undoOffer(name);
+  const bar = h("nav", { class: "tabs queue-tabs", "aria-label": "Tabs" });
   const content = h("div");
 
   /** A dead-letter queue shows no empty timings. Only the complete list of queues tells whether this is one. */
@@ -121,39 +122,33 @@ export const queue = (name, { parts, filter }) => {
     render(timings, timingFacts("wait", wait), timingFacts("run", run));
     hideEmptyTimings();
   };
-  const load = async () => {
-    if (live.complete && !live.queues.has(name) && !settings?.partitions) return;
-    try {
-      settings = await get(path`v1/queues/${name}`);
-      const [stats, diagnosis] = await Promise.all([get(path`v1/queues/${name}/stats`), get(path`v1/queues/${name}/causes`)]);
-      ({ causes, muted } = diagnosis);
-      duplicates = stats.totals.duplicates;
-      showTimings(stats);
-      render(problem);
-    } catch (error) {
-      render(problem, error.message);
+  /** The live state lists only the partitions of a queue that has some. */
+  const isMissing = () => live.complete && !live.queues.has(name) && !live.queues.has(`${name}.0`);
+  const load = async ({ isCurrent }) => {
+    if (isMissing()) {
+      settings = null;
+      causes = [];
+      return render(problem);
     }
+
+    const read = (rest) => get(path`v1/queues/${name}` + rest);
+    const [loaded, stats, diagnosis] = await Promise.all([read(""), read("/stats"), read("/causes")]);
+    if (!isCurrent()) return;
+
+    settings = loaded;
+    ({ causes, muted } = diagnosis);
+    duplicates = stats.totals.duplicates;
+    showTimings(stats);
+    render(problem);
   };
   const loadSchedules = async () => {
-    const all = await getAll("schedules").catch(() => schedules);
-    schedules = all.filter((schedule) => schedule.queue === name && schedule.skipped > 0);
-  };
-  const reload = async () => {
-    charts.load();
-    undo.load();
-    await load();
-    tab.load?.();
-  };
-  const act = (action) => async () => {
-    await action();
-    redrive.load();
-    await reload();
+    schedules = (await getAll("schedules")).filter((schedule) => schedule.queue === name && schedule.skipped > 0);
   };
   const isPaused = () => Boolean((live.queues.get(name) ?? settings)?.paused);
-  const pause = h("button", { click: act(() => togglePause(name, isPaused())) }, "Pause");
-  const enqueueButton = h("button", { class: "main", click: act(() => enqueue(name)) }, "Enqueue a message");
-  const enqueueItem = h("button", { hidden: true, click: act(() => enqueue(name)) }, "Enqueue a message");
-  const redriveButton = h("button", { class: "main", hidden: true, click: act(() => redriveAll(name)) }, "Redrive all");
+  const pause = h("button", { click: () => togglePause(name, isPaused()) }, "Pause");
+  const enqueueButton = h("button", { class: "main", click: () => enqueue(name) }, "Enqueue a message");
+  const enqueueItem = h("button", { hidden: true, click: () => enqueue(name) }, "Enqueue a message");
+  const redriveButton = h("button", { class: "main", hidden: true, click: () => redriveAll(name) }, "Redrive all");
   /** Highlight what the queue needs most: a redrive of its dead letters, a pause while its jobs fail, or else a message. */
   const showButtons = (holdsDeadLetters, stats) => {
     const isFailing = causes.some((cause) => FAILING.includes(cause.type));
@@ -176,9 +171,9 @@ export const queue = (name, { parts, filter }) => {
   };
   const menuItems = [
     enqueueItem,
-    h("button", { click: act(() => redriveAll(name)) }, "Redrive"),
-    h("button", { class: "danger", click: act(() => purgeQueue(name)) }, "Purge"),
-    h("button", { class: "danger", click: act(() => deleteQueue(name)) }, "Delete"),
+    h("button", { click: () => redriveAll(name) }, "Redrive"),
+    h("button", { class: "danger", click: () => purgeQueue(name) }, "Purge"),
+    h("button", { class: "danger", click: () => deleteQueue(name) }, "Delete"),
   ];
 
   /** Open the tab that the URL names. If that tab is already open, only apply the new filter. */
@@ -203,10 +198,8 @@ export const queue = (name, { parts, filter }) => {
     render(bar, TABS.filter(isShown).map(link));
   };
 
-  const timer = setInterval(load, POLL_MS);
-  const schedulesTimer = setInterval(loadSchedules, SCHEDULES_POLL_MS);
-  load();
-  loadSchedules();
+  poll(problem, load, { intervalMs: POLL_MS, revision: isMissing, onError: (error) => render(problem, error.message) });
+  poll(numbers, loadSchedules, { intervalMs: SCHEDULES_POLL_MS });
   navigate({ parts, filter });
   return {
     title: name,
@@ -217,15 +210,16 @@ export const queue = (name, { parts, filter }) => {
       may("admin", name) && redriveButton,
       may("admin", name) && menu("More", "…", ...menuItems),
     ],
-    element: h("div", {}, problem, undo.element, causeView.element, mutedView, h("div", { class: "figures" }, numbers, timings), redrive.element, chartsSection, bar, content),
+    element: h("div", {}, problem, undo, causeView.element, mutedView, h("div", { class: "figures" }, numbers, timings), redrive, chartsSection, bar, content),
     navigate,
     update() {
       charts.update();
       const stats = live.queues.get(name);
       if (live.complete && !hasPlacedCharts) [chartsSection.open, hasPlacedCharts] = [showsCharts(stats), true];
       pause.textContent = isPaused() ? "Resume" : "Pause";
-      causeView.update(causes);
-      render(mutedView, mutedTypes(name, muted, load));
+      if (isMissing()) causeView.clear();
+      else causeView.update(causes);
+      render(mutedView, !isMissing() && mutedTypes(name, muted));
       showTabs();
       hideEmptyTimings();
       tab.update?.();
@@ -242,11 +236,7 @@ export const queue = (name, { parts, filter }) => {
       showFigures();
     },
     close() {
-      clearInterval(timer);
-      clearInterval(schedulesTimer);
       charts.close();
-      redrive.close();
-      undo.close();
       tab.close?.();
     },
   };

@@ -40,7 +40,6 @@ export const settings = (queue) => {
   });
   const edit = async () => {
     if (current) await editQueue(queue, current, declarations);
-    facts.load();
   };
   const element = h(
     "div",
@@ -48,5 +47,5 @@ export const settings = (queue) => {
     h("section", {}, h("h2", {}, "Settings"), facts.element, may("admin", queue) && h("button", { click: edit }, "Change")),
     sources(queue),
   );
-  return { ...facts, element };
+  return { element };
 };

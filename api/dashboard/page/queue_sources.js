@@ -3,10 +3,13 @@
 import { h, render } from "./dom.js";
 import { get, getAll, path } from "./http.js";
 import { topicLink } from "./links.js";
+import { poll } from "./polling.js";
 import { urlOf } from "./routing.js";
 
 /** Only this many topics are checked for a subscription of the queue. Each topic's own page lists all of its queues. */
 const TOPICS_MAX = 50;
+/** A load takes a request for each topic. */
+const POLL_MS = 60000;
 
 const find = async (queue) => {
   const [schedules, { topics }] = await Promise.all([getAll("schedules"), get(`v1/topics?limit=${TOPICS_MAX}`)]);
@@ -22,8 +25,10 @@ const find = async (queue) => {
 export const sources = (queue) => {
   const list = h("ul", { class: "plain" }, h("li", { class: "quiet" }, "Reading …"));
   const line = (parts) => h("li", {}, parts);
-  find(queue)
-    .then((items) => render(list, items.length ? items.map(line) : line("No topic or schedule sends to it.")))
-    .catch((error) => render(list, line(error.message)));
+  const load = async () => {
+    const items = await find(queue);
+    render(list, items.length ? items.map(line) : line("No topic or schedule sends to it."));
+  };
+  poll(list, load, { intervalMs: POLL_MS, onError: (error) => render(list, line(error.message)) });
   return h("section", {}, h("h2", {}, "Gets messages from"), list);
 };

@@ -14,7 +14,6 @@ import { workers } from "./queue_workers.js";
  * `path` follows the queue's name in the URL. `open` creates the tab: it gets the queue's name and the URL's filter, and returns:
  *
  * element: the content.
- * load: reloads the data after the user has changed something.
  * update, navigate, close: as in `VIEWS`. `navigate` gets the filter.
  *
  * `mayOpen` says whether the token allows the tab, and `appliesTo` whether a queue with these settings has it. `stuck` is a cause type whose count is

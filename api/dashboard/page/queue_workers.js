@@ -21,10 +21,6 @@ const producers = async (queue) => {
 
 export const workers = (queue) => {
   const stable = stableRows(() => tab.element, (worker) => worker.worker);
-  const end = (worker) => async () => {
-    await endLeases(queue, worker);
-    tab.load();
-  };
   const row = (worker) =>
     h(
       "tr",
@@ -35,7 +31,7 @@ export const workers = (queue) => {
       h("td", {}, worker.version ?? "–"),
       h("td", {}, workerState(worker, queue)),
       [runningJobsLink(queue, worker), age(worker.holds_since_ms), count(worker.leased)].map((text) => h("td", { class: "number" }, text)),
-      h("td", {}, worker.holds > 0 && may("admin", queue) && h("button", { click: end(worker.worker) }, "End leases")),
+      h("td", {}, worker.holds > 0 && may("admin", queue) && h("button", { click: () => endLeases(queue, worker.worker) }, "End leases")),
     );
   const tab = polled(async () => {
     const [{ consumers }, producerSection] = await Promise.all([get(path`v1/queues/${queue}/consumers`), producers(queue)]);

@@ -6,14 +6,17 @@ import { count, pluralize } from "./format.js";
 import { get, idempotentSender, path } from "./http.js";
 import { live } from "./live_state.js";
 import { may } from "./permissions.js";
+import { poll, reloadAll } from "./polling.js";
 
-/** Return `{element, load, close}`. `onEnd` is called when a redrive has ended, also one that began and ended between two polls. */
-export const redriveProgress = (name, onEnd) => {
-  const element = h("div", { role: "status" });
+const POLL_MS = 2000;
+
+/** Return the element. The end of a redrive counts as an action, even if the redrive began and ended between two polls. */
+export const redriveProgress = (name) => {
+  const element = h("div", { class: "offer", role: "status" });
   /** When the latest redrive ended: null if none has, and undefined until the first response. */
   let lastEndMs;
   const noteEnd = (endMs) => {
-    if (endMs !== null && lastEndMs !== undefined && endMs !== lastEndMs) onEnd();
+    if (endMs !== null && lastEndMs !== undefined && endMs !== lastEndMs) reloadAll();
     lastEndMs = endMs;
   };
   const draw = (state) => {
@@ -26,7 +29,7 @@ export const redriveProgress = (name, onEnd) => {
     const total = state.moved + state.skipped + state.left;
     const cancel = () =>
       idempotentSender()({ method: "DELETE", path: path`v1/queues/${name}/redrive` })
-        .then(draw)
+        .then(reloadAll)
         .catch((error) => notice(error.message));
     render(
       element,
@@ -39,12 +42,12 @@ export const redriveProgress = (name, onEnd) => {
       ),
     );
   };
-  const load = async () => {
+  const load = async ({ isCurrent }) => {
     if (live.complete && !live.queues.has(name)) return draw(null);
     // With `if_any`, a queue without a redrive gives an empty response.
-    draw(await get(`${path`v1/queues/${name}/redrive`}?if_any=true`).catch(() => null));
+    const state = await get(`${path`v1/queues/${name}/redrive`}?if_any=true`).catch(() => null);
+    if (isCurrent()) draw(state);
   };
-  const timer = setInterval(load, 2000);
-  load();
-  return { element, load, close: () => clearInterval(timer) };
+  poll(element, load, { intervalMs: POLL_MS });
+  return element;
 };

@@ -7,10 +7,9 @@ import { getAll, idempotentSender, path, putIfMissing } from "./http.js";
 import { queueLink, topicLink } from "./links.js";
 import { bodyFields, readBody } from "./message_form.js";
 import { may } from "./permissions.js";
+import { poll } from "./polling.js";
 import { scheduleRuns } from "./schedule_runs.js";
 import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
-
-const POLL_MS = 5000;
 
 const times = (schedule) => (schedule.cron ? `${schedule.cron} (${schedule.time_zone})` : `every ${duration(schedule.interval_seconds)}`);
 
@@ -33,7 +32,6 @@ export const schedules = () => {
     if (!response) return;
     if (response.duplicate) notice("Nothing was sent: an earlier run still holds the schedule's dedup id.");
     runs.forget(schedule?.name);
-    load();
   };
   const runNow = (schedule) => ({
     title: `Run ${schedule.name} now?`,
@@ -92,8 +90,11 @@ export const schedules = () => {
         ],
       ),
     );
-  const load = async () => {
-    items = await getAll("schedules");
+  const load = async ({ isCurrent }) => {
+    const loaded = await getAll("schedules");
+    if (!isCurrent()) return;
+
+    items = loaded;
     show();
     runs.refresh(items);
   };
@@ -108,16 +109,11 @@ export const schedules = () => {
         : h("p", { class: "quiet" }, "There are no schedules. A schedule enqueues a message at set times."),
     );
   };
-  const loadOrShowError = () => load().catch((error) => render(list, error.message));
-  const timer = setInterval(loadOrShowError, POLL_MS);
-  loadOrShowError();
+  poll(list, load, { onError: (error) => render(list, error.message) });
   return {
     title: "Schedules",
     actions: [may("admin", "") && h("button", { class: "main", click: act(create) }, "New schedule")],
     element: h("div", {}, list, notes),
-    close() {
-      clearInterval(timer);
-      runs.close();
-    },
+    close: runs.close,
   };
 };

@@ -1,11 +1,13 @@
-// The panel beside a list of jobs: which job is open, the keys that move through the list, and the heading that all panels share.
+// The panel beside a list of jobs: which job is open, its updates, the keys that move through the list, and the heading that all panels share.
 
-import { h } from "./dom.js";
+import { attemptLogs } from "./attempt_logs.js";
+import { h, render } from "./dom.js";
 import { pluralize } from "./format.js";
 import { callOf } from "./job_call.js";
 import { onKey } from "./keyboard_shortcuts.js";
 import { isMessageId } from "./message_search.js";
 import { attemptsOf } from "./message_state.js";
+import { isPermanent, poll } from "./polling.js";
 import { urlOf } from "./routing.js";
 
 /** Return the top of a panel. `handler` is the job's name, if only the list knows it. */
@@ -32,14 +34,27 @@ export const panelHeading = (message, { move, close, handler }) => {
   ];
 };
 
-const errorPanel = (error, id, close) =>
-  h(
-    "aside",
-    { class: "card panel", tabindex: "-1" },
-    h("p", { class: "problem" }, error.message),
-    isMessageId(id) && h("p", {}, h("a", { href: urlOf("messages", id) }, "What happened to it")),
-    h("button", { click: close }, "Close"),
-  );
+const errorContent = (error, id, close) => [
+  h("p", { class: "problem" }, error.message),
+  isMessageId(id) && h("p", {}, h("a", { href: urlOf("messages", id) }, "What happened to it")),
+  h("button", { click: close }, "Close"),
+];
+
+/** Return `{element, show}`: the panel of one job. Its parts are patched, so that it keeps its scroll position, its focus and any selected text. */
+const panelCard = (id) => {
+  const top = h("div", { class: "top" });
+  const bottom = h("div");
+  const logs = attemptLogs(id);
+  const element = h("aside", { class: "card panel", tabindex: "-1" }, top, logs.element, bottom);
+  const show = ({ label, above, below, message, history }) => {
+    if (label) element.setAttribute("aria-label", label);
+    render(top, above);
+    render(bottom, below);
+    logs.setMessage(message);
+    if (history) logs.follow(history);
+  };
+  return { element, show };
+};
 
 /** A listener that makes a click anywhere in a row follow the row's first link. */
 export const followRowLink = (event) => {
@@ -52,33 +67,59 @@ export const followRowLink = (event) => {
  *
  * keys: returns the keys of the listed jobs, in their order.
  * idOf: returns the message id in a key.
- * load: gets a key and `{move, close, isOpen}`, and returns a promise of the panel.
+ * readerOf: gets a key, and returns its `jobReader`.
  * change: is called when `opened` has changed.
  */
-export const sidePanel = ({ keys, idOf = (key) => key, load, change }) => {
+export const sidePanel = ({ keys, idOf = (key) => key, readerOf, change }) => {
   const element = h("div", { class: "beside", hidden: true });
+  /** The reader and the card of the open job. */
+  let reader = null;
+  let card = null;
+  /** Where the open job was last seen in the list. */
+  let position = 0;
+  const notePosition = () => {
+    const index = keys().indexOf(panel.opened);
+    if (index >= 0) position = index;
+    return index >= 0;
+  };
   const close = () => open(null);
   const move = (step) => {
-    const listed = keys();
-    const next = listed[listed.indexOf(panel.opened) + step];
+    // If the job has left the list, the next job has taken its position.
+    const offset = notePosition() ? step : Math.min(step, 0);
+    const next = keys()[position + offset];
     if (panel.opened && next) open(next);
   };
-  const read = async (key, isOpen) => {
-    if (!isMessageId(idOf(key))) throw new Error(`${idOf(key)} is not the id of a message.`);
-    return load(key, { move, close, isOpen });
+
+  /** The previous job stays until this one has loaded, so that the panel does not flicker. */
+  const show = (content) => {
+    card.show(content);
+    if (card.element.isConnected) return;
+    element.replaceChildren(card.element);
+    card.element.focus({ preventScroll: true });
   };
-  const open = async (key = null) => {
+  const load = async ({ isCurrent }) => {
+    if (!panel.opened) return;
+    if (!isMessageId(idOf(panel.opened))) throw new Error(`${idOf(panel.opened)} is not the id of a message.`);
+
+    notePosition();
+    const content = await reader.read({ move, close }, isCurrent);
+    if (isCurrent()) show(content);
+  };
+  const showError = (error) => {
+    if (!card.element.isConnected || isPermanent(error)) show({ above: errorContent(error, idOf(panel.opened), close) });
+  };
+  const options = { intervalMs: () => reader.intervalMs(), revision: () => reader?.revision(), isHeld: () => !panel.opened, onError: showError };
+  const poller = poll(element, load, options);
+
+  const open = (key = null) => {
     if (key === panel.opened) return;
     panel.opened = key;
+    reader = key && readerOf(key);
+    card = key && panelCard(idOf(key));
     element.hidden = !key;
+    if (!key) element.replaceChildren();
     change();
-    if (!key) return element.replaceChildren();
-
-    const isOpen = () => panel.opened === key;
-    const content = await read(key, isOpen).catch((error) => errorPanel(error, idOf(key), close));
-    if (!isOpen()) return;
-    element.replaceChildren(content);
-    content.focus({ preventScroll: true });
+    poller.reload();
   };
 
   const unbinders = [onKey("j", () => move(1)), onKey("k", () => move(-1)), onKey("Escape", close)];

@@ -17,8 +17,8 @@ const valueOf = (text) => {
   return parseJsonField("The value", text, " A text needs double quotes.");
 };
 
-/** Return the button, if the token may send the signal `name` to the queue. `changed` is called after it was sent. */
-export const signalButton = (queue, name, changed) => {
+/** Return the button, if the token may send the signal `name` to the queue. */
+export const signalButton = (queue, name) => {
   const send = async () => {
     const response = await requestDialog({
       title: "Send the signal?",
@@ -28,9 +28,7 @@ export const signalButton = (queue, name, changed) => {
       buildRequest: (values) => ({ method: "POST", path: path`v1/queues/${queue}/signals`, body: { name, value: valueOf(values.value) } }),
       send: idempotentSender(),
     });
-    if (!response) return;
-    notice(OUTCOMES[response.outcome]);
-    changed?.();
+    if (response) notice(OUTCOMES[response.outcome]);
   };
   return may("produce", queue) && h("button", { type: "button", click: send }, "Send the signal");
 };

@@ -5,13 +5,19 @@ import { actionTable, h, render } from "./dom.js";
 import { time } from "./format.js";
 import { getAll, path } from "./http.js";
 import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
+import { poll } from "./polling.js";
+
+const POLL_MS = 10000;
 
 export const tokens = () => {
   const list = h("div", { class: "scroll", tabindex: "0", role: "region", "aria-label": "Tokens" });
   const stable = stableRows(() => list, (token) => token.id);
   const createdNotice = h("div", { role: "status" });
-  const load = async () => {
-    const rows = stable.stabilize(await getAll("tokens"));
+  const load = async ({ isCurrent }) => {
+    const items = await getAll("tokens");
+    if (!isCurrent()) return;
+
+    const rows = stable.stabilize(items);
     const columns = { Name: "", Id: "", Namespace: "", Grants: "", Created: "", Expires: "", Actions: "" };
     const row = (token) =>
       h(
@@ -35,7 +41,6 @@ export const tokens = () => {
       name: token.name,
       buildRequest: () => ({ method: "DELETE", path: path`v1/tokens/${token.id}` }),
     });
-    load();
   };
   const create = async () => {
     const response = await requestDialog({
@@ -55,9 +60,8 @@ export const tokens = () => {
     });
     if (!response) return;
     render(createdNotice, h("p", { class: "notice-box" }, "Save the new token now, it is shown only once: ", h("code", {}, response.token)));
-    load();
   };
-  load().catch((error) => render(list, error.message));
+  poll(list, load, { intervalMs: POLL_MS, onError: (error) => render(list, error.message) });
   return {
     title: "Tokens",
     actions: [h("button", { class: "main", click: create }, "New token")],

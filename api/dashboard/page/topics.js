@@ -8,13 +8,18 @@ import { queueLink, topicLink } from "./links.js";
 import { menu } from "./menu.js";
 import { messageFields, parseJsonField, readMessage } from "./message_form.js";
 import { may } from "./permissions.js";
+import { poll } from "./polling.js";
 import { urlOf } from "./routing.js";
 import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
 
+const POLL_MS = 10000;
+
 export const topics = () => {
   const list = h("div");
-  const load = async () => {
+  const load = async ({ isCurrent }) => {
     const items = await getAll("topics");
+    if (!isCurrent()) return;
+
     const row = (topic) => h("tr", {}, h("td", {}, topicLink(topic.name)), h("td", { class: "number" }, count(topic.published)));
     render(
       list,
@@ -32,7 +37,7 @@ export const topics = () => {
     });
     if (created) location.hash = urlOf("topics", created.name);
   };
-  load().catch((error) => render(list, error.message));
+  poll(list, load, { intervalMs: POLL_MS, onError: (error) => render(list, error.message) });
   return {
     title: "Topics",
     actions: [may("admin", "") && h("button", { class: "main", click: create }, "New topic")],
@@ -55,8 +60,10 @@ export const topic = (name) => {
       " ",
       may("admin", name) && h("button", { class: "link", click: () => remove(subscription.queue) }, "Unsubscribe"),
     );
-  const load = async () => {
+  const load = async ({ isCurrent }) => {
     const { subscriptions } = await get(`${base}/subscriptions`);
+    if (!isCurrent()) return;
+
     const rows = stable.stabilize(subscriptions).map((subscription) => disableIfGone(line(subscription), stable.isGone(subscription)));
     render(list, rows.length ? rows : h("li", { class: "quiet" }, "No queue is subscribed."));
   };
@@ -67,7 +74,6 @@ export const topic = (name) => {
       buildRequest: () => ({ method: "DELETE", path: `${base}${path`/subscriptions/${queue}`}` }),
       send: idempotentSender(),
     });
-    load();
   };
   const subscribe = async () => {
     const replace = checkbox("replace", "Replace an existing subscription");
@@ -80,7 +86,6 @@ export const topic = (name) => {
       buildRequest: (values) => ({ method: "PUT", path: `${base}${path`/subscriptions/${values.queue || "QUEUE"}`}`, body: { filter: parseJsonField("Filter", values.filter) } }),
       send: (built, progress) => (replace.control.checked ? request(built.method, built.path, built.body) : putIfMissing(built, progress, describe)),
     });
-    load();
   };
   const publish = async () => {
     const response = await requestDialog({
@@ -103,8 +108,9 @@ export const topic = (name) => {
     });
     if (response) location.hash = urlOf("topics");
   };
-  const test = async (event) => {
-    const text = event.target.value.trim();
+  const attributesField = field("Attributes", "attributes", { placeholder: "{\"color\": \"red\"}", input: debounce(300, () => tester.reload()) });
+  const test = async ({ isCurrent }) => {
+    const text = attributesField.querySelector("input").value.trim();
     if (!text) return render(preview);
     let result;
     try {
@@ -113,9 +119,10 @@ export const topic = (name) => {
     } catch (error) {
       result = error.message;
     }
-    if (text === event.target.value.trim()) render(preview, result);
+    if (isCurrent()) render(preview, result);
   };
-  load().catch((error) => render(list, error.message));
+  const tester = poll(preview, test, { intervalMs: POLL_MS });
+  poll(list, load, { intervalMs: POLL_MS, onError: (error) => render(list, error.message) });
   return {
     title: name,
     parent: { title: "Topics", path: "topics" },
@@ -128,7 +135,7 @@ export const topic = (name) => {
       "div",
       {},
       h("section", {}, h("h2", {}, "Subscriptions"), list),
-      h("section", {}, h("h2", {}, "Which queues would get this message?"), field("Attributes", "attributes", { placeholder: "{\"color\": \"red\"}", input: debounce(300, test) }), preview),
+      h("section", {}, h("h2", {}, "Which queues would get this message?"), attributesField, preview),
     ),
   };
 };

@@ -27,7 +27,7 @@ import { topic, topics } from "./topics.js";
  * update: shows the newest data. It is called several times a second.
  * navigate: shows another `{parts, filter}` of the same view. Without it, the view is created again.
  * canNavigate: returns whether `navigate` can show this `{parts, filter}`. The default is true.
- * close: stops the view's timers.
+ * close: releases what the view holds outside its element, such as keys. Its pollers end by themselves.
  *
  * `aside` views are in the drop-down menu at the right, and a view without a title is in no menu. `mayOpen` says whether the token allows the view.
  */
