@@ -167,7 +167,7 @@ _TABLES_BY_PAGE: dict[str, dict[str, Callable[[], str]]] = {
     },
     "reference/api-queues.md": {
         "queue routes": partial(
-            routes, "^/v1/queues(/{queue}(/purge|/copies|/restores|/notes|/limits|/declaration)?)?$"
+            routes, "^/v1/queues(/{queue}(/purge|/retention|/copies|/restores|/notes|/limits|/declaration)?)?$"
         ),
         "pause routes": partial(routes, "{queue}/(pause|resume)$"),
         "pause fields": partial(fields, "`pause`", resp.Pause),

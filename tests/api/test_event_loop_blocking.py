@@ -264,6 +264,7 @@ QUERIES = {
     "/v1/jobs/external": "external_id=d",
     "/v1/cancellations": "wait=0.01&cursors=" + ",".join(f"q{number:05}:0" for number in range(500)),
     "/v1/queues/{queue}/groups": "limit=500",
+    "/v1/queues/{queue}/retention": "retention_seconds=86400",
     "/v1/queues/{queue}/history": "range=86400",
     "/v1/history": "range=86400",
     "/v1/topics": "limit=500",

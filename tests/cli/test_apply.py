@@ -11,7 +11,7 @@ import pytest
 from msgspec import inspect
 
 from raftq.api.http.request_schemas import QueueRequest
-from raftq.cli.apply import commands, plan, reads
+from raftq.cli.apply import commands, plan
 from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound
 from raftq.node.credentials import first_token, secret_file
@@ -234,11 +234,11 @@ async def test_a_shorter_retention_discards_only_with_the_flag(raftq: Raftq, nod
     await client.queue("mails").enqueue("old")
     node.replica.later(7200)
     younger = await apply(raftq, '[queues.mails]\nretention_seconds = "3h"')
-    assert (younger.code, "also applies to 1 ready messages" in younger.out) == (0, True)
+    assert (younger.code, "also applies to 1 waiting message," in younger.out) == (0, True)
     shorter = '[queues.mails]\nretention_seconds = "1h"\n'
     refused = await apply(raftq, shorter)
     assert (refused.code, "add --discard" in refused.error) == (Exit.USAGE, True)
-    assert "DISCARDS up to 1 waiting messages" in refused.out
+    assert "DISCARDS up to 1 waiting message (" in refused.out
     assert (await client.queue_settings("mails"))["retention_seconds"] == 3 * 3600
     moved = await apply(raftq, shorter + 'dead_letter_queue = "dead"', "--dry-run")
     assert ("moves to dead" in moved.out, moved.error) == (True, "")
@@ -332,14 +332,14 @@ async def test_an_export_has_an_empty_plan_if_the_topic_of_a_schedule_is_gone(
 
 
 async def test_a_shorter_retention_needs_the_flag_if_a_leased_message_is_too_old(
-    raftq: Raftq, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
+    raftq: Raftq, node: Node, client: AsyncClient
 ) -> None:
     await client.queue("mails").enqueue("old")
-    [message] = await client.lease("mails")
-    monkeypatch.setattr(reads, "time", lambda: message.enqueued_at_ms / 1000 + 7200)
+    await client.lease("mails", lease_seconds=4 * 3600)
+    node.replica.later(7200)
     assert (await apply(raftq, '[queues.mails]\nretention_seconds = "3h"')).code == 0
     refused = await apply(raftq, '[queues.mails]\nretention_seconds = "1h"')
-    assert (refused.code, "DISCARDS up to 1 leased messages" in refused.out) == (Exit.USAGE, True)
+    assert (refused.code, "DISCARDS up to 1 leased message" in refused.out) == (Exit.USAGE, True)
 
 
 async def test_removing_the_dead_letter_queue_needs_the_flag_if_a_retry_is_beyond_the_retention(
@@ -350,7 +350,7 @@ async def test_removing_the_dead_letter_queue_needs_the_flag_if_a_retry_is_beyon
     [message] = await client.lease("mails")
     await client.nack("mails", [message.receipt], delay_seconds=7200)
     refused = await apply(raftq, '[queues.mails]\ndead_letter_queue = "default"')
-    assert (refused.code, "DISCARDS up to 1 delayed retries" in refused.out) == (Exit.USAGE, True)
+    assert (refused.code, "DISCARDS up to 1 delayed retry" in refused.out) == (Exit.USAGE, True)
 
 
 @pytest.mark.machine_version(versions.ADOPTED_GROUPS - 1)

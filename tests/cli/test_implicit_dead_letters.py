@@ -51,7 +51,7 @@ async def test_a_declared_retention_discards_dead_letters_only_with_the_flag(raf
     raftq.node.replica.later(7200)
     (raftq.folder / "queues.toml").write_text('name = "shop"\n[queues.jobs]\nretention_seconds = "1h"\n')
     refused = await raftq("apply", "queues.toml", "--yes")
-    assert (refused.code, "DISCARDS up to 1 dead letters in jobs.dead" in refused.out) == (Exit.USAGE, True)
+    assert (refused.code, "DISCARDS up to 1 dead letter in jobs.dead" in refused.out) == (Exit.USAGE, True)
 
     assert (await raftq("apply", "queues.toml", "--yes", "--discard")).code == 0
     raftq.node.replica.later(1)
@@ -66,7 +66,7 @@ async def test_declaring_a_deleted_queue_discards_its_dead_letters_only_with_the
     (raftq.folder / "queues.toml").write_text('name = "shop"\n[queues.jobs]\nretention_seconds = "1h"\n')
 
     refused = await raftq("apply", "queues.toml", "--yes")
-    assert (refused.code, "DISCARDS up to 1 dead letters in jobs.dead" in refused.out) == (Exit.USAGE, True)
+    assert (refused.code, "DISCARDS up to 1 dead letter in jobs.dead" in refused.out) == (Exit.USAGE, True)
 
 
 async def test_an_export_omits_only_a_queue_whose_declaration_would_lose_its_retention(client: AsyncClient) -> None:

@@ -4,10 +4,11 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal
 
-from raftq.cli.apply.reads import RETRY_STATES, has_retry_beyond, if_exists, partition_names
+from raftq.cli.apply.reads import if_exists
 from raftq.cli.apply.sources import Table
 from raftq.cli.apply.values import shown
 from raftq.cli.common.suggested_commands import suggest
+from raftq.cli.queues import retention_outlook
 from raftq.client.errors import NotApplied, Refused
 
 if TYPE_CHECKING:
@@ -103,23 +104,17 @@ class Plan:
 async def create_queue(name: str, settings: Table, client: AsyncClient) -> None:
     """Create the queue. If a program has created it since the plan was made, change only the given settings."""
     state: Any = await client._define_if_missing(name, settings)
-    if any(state.get(key) != value for key, value in settings.items()):
-        after = state | settings
-        if after["retention_seconds"] != state["retention_seconds"] and after["dead_letter_queue"] is None:
-            await _refuse_to_discard(client, name, partition_names(name, state), after["retention_seconds"])
-        await client.change_queue(name, settings)
+    changed = {key for key, value in settings.items() if state.get(key) != value}
+    if not changed:
+        return
 
-
-async def _refuse_to_discard(client: AsyncClient, name: str, partitions: list[str], seconds: float) -> None:
-    stats: Any = await client.stats(name)
-    oldest = stats["oldest_ready_seconds"]
-    discards = bool(stats["ready"]) and (oldest is None or oldest >= seconds)
-    for state in RETRY_STATES:
-        if stats[state] and not discards:
-            discards = await has_retry_beyond(client, partitions, state, seconds) is not False
-    if discards:
+    may_discard = not retention_outlook.SETTINGS.isdisjoint(changed)
+    effects = await retention_outlook.read_effects(client, name, state | settings) if may_discard else []
+    if any(effect.discards for effect in effects):
         detail = f"The queue {name} is newer than the plan, and its retention may discard messages: apply again."
         raise Refused(409, {"detail": detail})
+
+    await client.change_queue(name, settings)
 
 
 async def define_schedule(name: str, request: Table, client: AsyncClient) -> None:

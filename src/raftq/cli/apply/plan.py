@@ -3,28 +3,21 @@
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from importlib.util import find_spec
+from itertools import takewhile
 from typing import TYPE_CHECKING, Any
 
 from raftq.api.routes.group_limit_advice import move_advice
 from raftq.cli.apply import changes, values
 from raftq.cli.apply.changes import Change, Plan
 from raftq.cli.apply.declarations import Declarations
-from raftq.cli.apply.reads import (
-    RETRY_STATES,
-    archive_mode,
-    as_partition,
-    has_retry_beyond,
-    if_exists,
-    partition_names,
-    read_each,
-)
+from raftq.cli.apply.reads import archive_mode, as_partition, if_exists, partition_names, read_each
 from raftq.cli.apply.sources import KeyPath, Table
 from raftq.cli.common.suggested_commands import complete_commands, suggest
-from raftq.client.errors import Forbidden, NotFound, Refused
+from raftq.cli.queues import retention_outlook
+from raftq.client.errors import Refused
 from raftq.common import cron_syntax
 from raftq.common.queue_names import implicit_dead_letter_queue
 from raftq.queues import versions
@@ -92,8 +85,8 @@ class _Planner:
                 run = partial(changes.create_queue, name, given)
                 change = Change("create", "queue", name, run, _differences({}, given))
                 self._plan.changes.append(change)
-                if (seconds := given.get("retention_seconds")) is not None:  # dead letters outlast their queue
-                    await self._check_implicit_dead_letters(change, seconds, dead)
+                if "retention_seconds" in given:  # dead letters outlast their queue
+                    await self._check_retention(change, given)
             else:
                 await self._change_queue(name, state)
             missing.discard(name)
@@ -101,16 +94,25 @@ class _Planner:
         self._plan.changes += deferred
 
     def _dead_letter_queues_first(self) -> list[str]:
-        """Order the queues so that no queue creates a declared dead-letter queue with the default settings."""
+        """Order the queues so that each declared dead-letter queue has its settings before its source does.
+
+        Otherwise the source would create it with the default settings, or `QUEUE.dead` would briefly follow the new
+        retention of `QUEUE`, and discard its dead letters.
+        """
         queues = self._declared.queues
         ordered = dict[str, None]()
-        for first in queues:
-            chain: dict[str, None] = {}
-            name = first
-            while name in queues and name not in chain and name not in ordered:
-                chain[name] = None
-                name = queues[name].settings.get("dead_letter_queue") or ""
-            ordered |= dict.fromkeys(reversed(chain))
+        seen = set[str]()
+        # Each entry has a name, and whether its dead-letter queues are already ordered.
+        pending = [(name, False) for name in reversed(queues)]
+
+        while pending:
+            name, is_next = pending.pop()
+            if is_next:
+                ordered[name] = None
+            elif name in queues and name not in seen:
+                seen.add(name)
+                dead = queues[name].settings.get("dead_letter_queue") or ""
+                pending += [(name, True), (dead, False), (implicit_dead_letter_queue(name), False)]
         return list(ordered)
 
     async def _check_queue(self, name: str, state: Table | None) -> None:
@@ -165,12 +167,8 @@ class _Planner:
         self._plan.changes.append(change)
         if None in differences.get("max_leased_per_group", ()):
             await self._check_group_limit(change, {"name": name} | kept | settings)
-        old = state["retention_seconds"]
-        new = after["retention_seconds"]
-        dead = after["dead_letter_queue"]
-        if new is not None and (old is None or new < old or (dead is None and "dead_letter_queue" in differences)):
-            await self._check_retention(change, new, dead, partition_names(name, state))
-            await self._check_implicit_dead_letters(change, new, dead)
+        if not retention_outlook.SETTINGS.isdisjoint(differences):
+            await self._check_retention(change, after)
 
     async def _without_limits_of_workers(self, name: str, settings: Table) -> Table:
         """The value "default" leaves a limit to the workers, so it must not undo what a running worker has raised.
@@ -227,42 +225,22 @@ class _Planner:
             if state is not None and number < (state["partitions"] or 0):
                 raise self._error(("queues", name), f"this is a partition: give the settings to the queue {shared}")
 
-    async def _check_implicit_dead_letters(self, change: Change, seconds: float, dead: str | None) -> None:
-        """Say what the retention will do to `QUEUE.dead`. The API does not show whether that queue is implicit."""
-        name = implicit_dead_letter_queue(change.name)
-        declared = self._declared.queues.get(name)
-        if change.discards or dead == name or (declared and declared.settings.get("retention_seconds")):
-            return
+    async def _check_retention(self, change: Change, after: Table) -> None:
+        """Say what the retention will do to the stored messages, once the whole file is applied."""
+        name = change.name
+        if after.get("retention_seconds") is None:  # the node knows only the retention that `QUEUE.dead` follows now
+            sources = (source for source in self._declared.queues if implicit_dead_letter_queue(source) == name)
+            after = after | {"retention_seconds": self._declared_retention(next(sources, ""))}
 
-        with suppress(NotFound, Forbidden):
-            if (await self._client.queue_settings(name))["retention_seconds"] is not None:
-                return
-            stats = await self._client.stats(name)
-            if stats["ready"] and (stats["oldest_ready_seconds"] or 0) >= seconds:
-                change.discards = True
-                change.remark = (
-                    f"DISCARDS up to {stats['ready']:,} dead letters in {name}, if it follows this retention"
-                )
+        found = await retention_outlook.read_effects(self._client, name, after)
+        effects = list(takewhile(lambda each: each.queue == name or not self._declared_retention(each.queue), found))
 
-    async def _check_retention(self, change: Change, seconds: float, dead: str | None, partitions: list[str]) -> None:
-        """Say what the retention will do to the messages that the queue already has."""
-        stats = await self._client.stats(change.name)
-        oldest = stats["oldest_ready_seconds"]
-        if stats["ready"] and (oldest is None or oldest >= seconds):  # None: the queue is quarantined
-            change.discards = dead is None
-            age = "" if oldest is None else f" (the oldest has waited {oldest:,.0f} s)"
-            fate = "DISCARDS" if dead is None else f"moves to {dead}"
-            change.remark = f"{fate} up to {stats['ready']:,} waiting messages{age}"
-        elif dead is None:
-            for state, noun in RETRY_STATES.items():
-                is_too_old = stats[state] > 0 and await has_retry_beyond(self._client, partitions, state, seconds)
-                if is_too_old is not False:
-                    doubt = "" if is_too_old else ", unless they are younger (their age could not be read)"
-                    change.remark = f"DISCARDS up to {stats[state]:,} {noun}{doubt}"
-                    change.discards = True
-                    return
-            if ready := stats["ready"]:
-                change.remark = f"also applies to {ready:,} ready messages, which expire unless delivered in time"
+        change.discards = any(effect.discards for effect in effects)
+        change.remark = "; ".join(filter(None, [change.remark, retention_outlook.describe(effects)]))
+
+    def _declared_retention(self, name: str) -> float | None:
+        queue = self._declared.queues.get(name)
+        return None if queue is None else queue.settings.get("retention_seconds")
 
     def _archive(self, name: str, mode: str) -> None:
         wanted = self._declared.queues[name].archive

@@ -3,23 +3,15 @@
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from time import time
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any
 
 from raftq.cli.apply.values import ARCHIVE_DEFAULT
-from raftq.client.errors import Forbidden, NotFound
+from raftq.client.errors import NotFound
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
-
-RetryState = Literal["delayed", "leased"]
-
-#: The states from which a delivered message can become ready again, and what a plan calls such messages.
-RETRY_STATES: dict[RetryState, str] = {"delayed": "delayed retries", "leased": "leased messages that are not acked"}
 _CONCURRENT_READS = 16
-#: The search for old retries reads at most this many pages of each partition.
-_RETRY_PAGES_MAX = 20
 
 
 async def if_exists[T](request: Awaitable[T]) -> T | None:
@@ -40,30 +32,6 @@ async def read_each[T](names: Iterable[str], read: Callable[[str], Awaitable[T]]
                 raise result
             results[name] = result
     return results
-
-
-async def has_retry_beyond(
-    client: AsyncClient, partitions: Iterable[str], state: RetryState, retention_seconds: float
-) -> bool | None:
-    """Return whether a message will be beyond the retention when it is ready again, or None if that is unknown."""
-    result: bool | None = False
-    now_ms = time() * 1000
-    for partition in partitions:
-        cursor = None
-        for _ in range(_RETRY_PAGES_MAX):
-            try:
-                page = await client.peek(partition, state=state, limit=500, cursor=cursor)
-            except Forbidden:
-                return None
-            # Retention begins after an initial delay, so only a message that was delivered can be too old.
-            ages_ms = [(each.due_ms or now_ms) - each.enqueued_at_ms for each in page.messages if each.deliveries]
-            if max(ages_ms, default=0) >= retention_seconds * 1000:
-                return True
-            if (cursor := page.cursor) is None:
-                break
-        else:
-            result = None
-    return result
 
 
 async def archive_mode(client: AsyncClient, queue: str) -> str:

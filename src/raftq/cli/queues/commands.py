@@ -24,7 +24,7 @@ from raftq.cli.common.option_types import Duration, Number
 from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_pause, format_utc, format_value, print_table
-from raftq.cli.queues import queue_list
+from raftq.cli.queues import queue_list, retention_outlook
 from raftq.cli.queues.consumers import consumers
 from raftq.cli.queues.declaration_marks import format_mark, with_declarations
 from raftq.cli.queues.purge_outlook import Outlook, read_outlook
@@ -42,6 +42,9 @@ if TYPE_CHECKING:
 _HINTS = ErrorHints(unknown="check with raftq queues show")
 _archive_option = click.option(
     "--archive", type=click.Choice(get_args(ArchiveMode)), help="What the archive keeps of finished messages.  [on]"
+)
+_discard_option = click.option(
+    "--discard", is_flag=True, help="Allow the retention to discard waiting messages or dead letters."
 )
 
 
@@ -155,8 +158,11 @@ def groups(queue: str) -> None:
 @click.option("--partitions", type=Number(1), help="Number of partitions. It cannot change later.")
 @click.option("--if-missing", is_flag=True, help="If the queue exists, leave it unchanged.")
 @_archive_option
+@_discard_option
 @queue_options
-def create(queue: str, partitions: int | None, if_missing: bool, archive: ArchiveMode | None, **settings: Any) -> None:
+def create(
+    queue: str, partitions: int | None, if_missing: bool, archive: ArchiveMode | None, discard: bool, **settings: Any
+) -> None:
     """Create a queue with these settings."""
     path = _queue_path(queue)
     requested = to_api_settings(settings | {"partitions": partitions})
@@ -165,6 +171,8 @@ def create(queue: str, partitions: int | None, if_missing: bool, archive: Archiv
         try:
             existing = await client.read(path, dict[str, Any])
         except NotFound:
+            if not discard and requested.get("retention_seconds"):  # dead letters outlast a deleted queue of this name
+                await _refuse_to_discard(client, queue, requested)
             created = await client.define_queue(queue, requested, if_missing=True)
             return await _with_archive_mode(client, queue, created, archive)
         if not if_missing:
@@ -178,22 +186,36 @@ def create(queue: str, partitions: int | None, if_missing: bool, archive: Archiv
 @queue_argument()
 @settings_options
 @_archive_option
+@_discard_option
 @queue_options
-def change(queue: str, archive: ArchiveMode | None, **settings: Any) -> None:
+def change(queue: str, archive: ArchiveMode | None, discard: bool, **settings: Any) -> None:
     """Change settings of a queue.
 
     Other settings keep their values. The value `default` restores the default of a setting, or the value that a
     running worker declares. Any other number overrides the declared one.
+
+    A retention that would discard stored messages or dead letters needs --discard.
     """
     changes = to_api_settings(settings)
     if not changes and archive is None:
         raise click.UsageError("add a setting to change, such as --lease-seconds 60")
 
     async def run(client: AsyncClient) -> Mapping[str, Any]:
+        if not discard and not retention_outlook.SETTINGS.isdisjoint(changes):
+            await _refuse_to_discard(client, queue, {**await client.queue_settings(queue), **changes})
+
         changed = await (client.change_queue(queue, changes) if changes else client.queue_settings(queue))
         return await with_declarations(client, queue, await _with_archive_mode(client, queue, changed, archive))
 
     _print_settings(call_cluster(run, hints=_HINTS))
+
+
+async def _refuse_to_discard(client: AsyncClient, queue: str, settings: Mapping[str, Any]) -> None:
+    """Raises Fatal if the queue would discard stored messages with these settings."""
+    effects = await retention_outlook.read_effects(client, queue, settings)
+    if losses := retention_outlook.describe(effect for effect in effects if effect.discards):
+        advice = "give a longer retention, or add --discard"
+        raise Fatal(Exit.USAGE, f"nothing was changed, because the retention {losses}: {advice}")
 
 
 async def _with_archive_mode(
