@@ -1,6 +1,7 @@
 """Route handlers that create, close, read and list batches: workflows in which many jobs (parts) complete together."""
 
 from base64 import b64encode
+from typing import NamedTuple
 
 from raftq.api.http import identifiers, problems, request_schemas, response_schemas
 from raftq.api.http.request_schemas import milliseconds
@@ -21,6 +22,7 @@ from raftq.api.request.reads import (
 from raftq.api.routes import batch_traces
 from raftq.api.routes.messages import batch_access, message_content, message_options
 from raftq.queues import commands, message_format, replies
+from raftq.queues.features.batches.fail_fast import FailureRecord
 from raftq.queues.features.batches.part_reads import flatten_follow_ups
 from raftq.queues.records import MessagePosition
 from raftq.queues.replies import BatchState
@@ -29,6 +31,12 @@ from raftq.requests import CODEC_MARK
 
 #: Interval at which a request that waits for a batch polls its state, in case a notification was missed.
 _POLL_SECONDS = 5.0
+
+
+class _Cancellation(NamedTuple):
+    by: str
+    #: The failure that has cancelled the batch, if it was no request.
+    failure: FailureRecord | None
 
 
 def _key(ctx: RequestContext) -> str:
@@ -54,14 +62,16 @@ async def create(ctx: RequestContext) -> Response:
             raise problems.invalid(f"then[{position}].takes_result", "a batch has many results: read them from it")
     if ctx.token is not None:
         await batch_access.authorize(ctx, payload.then)
-    cancelled_by = read_before_change(ctx, lambda view: view.batch_cancelled_by(key))
+    before = read_before_change(ctx, lambda view: _cancellation(view, key))
     try:
         reply = await _create(ctx, key, payload, then)
     except problems.Problem as problem:
         if problem.fields.get("reason") == "batch_exists" and (bodies := await _encoded_bodies(ctx, key, then)):
             problem.fields["encoded_bodies"] = bodies
         raise
-    return ctx.respond(_to_response(reply, None if reply.created else cancelled_by), 201 if reply.created else 200)
+    if reply.created:
+        return ctx.respond(_to_response(ctx, reply, None), 201)
+    return await _respond_to_change(ctx, reply, before)
 
 
 async def _create(
@@ -79,7 +89,8 @@ async def _create(
             if trace
             else untraced
         )
-        command = commands.CreateBatch(key, then, *times, dead_letter_ends_part=payload.dead == "count")
+        kind = commands.CreateFailFastBatch if payload.dead == "cancel" else commands.CreateBatch
+        command = kind(key, then, *times, dead_letter_ends_part=payload.dead != "wait")
         return (await propose(ctx, command, replies.BatchState, key))[0]
 
     trace = batch_traces.requested_trace(payload)
@@ -122,12 +133,41 @@ async def close(ctx: RequestContext) -> Response:
     """
     key = _key(ctx)
     await ctx.decode(request_schemas.EMPTY)
-    cancelled_by = read_before_change(ctx, lambda view: view.batch_cancelled_by(key))
+    before = read_before_change(ctx, lambda view: _cancellation(view, key))
     reply, _ = await propose(ctx, commands.CloseBatch(key), replies.BatchState, key)
-    return ctx.respond(_to_response(reply, cancelled_by))
+    return await _respond_to_change(ctx, reply, before)
 
 
-def _to_response(batch: BatchState, cancelled_by: str | None) -> response_schemas.Batch:
+def _cancellation(view: View, key: str) -> _Cancellation | None:
+    by = view.batch_cancelled_by(key)
+    return None if by is None else _Cancellation(by, view.batch_failure(key))
+
+
+async def _respond_to_change(ctx: RequestContext, batch: BatchState, before: _Cancellation | None) -> Response:
+    """Respond with the reply to a command, which cannot say whether the batch is cancelled.
+
+    `before` is what this node knew before the command. A part that was lost meanwhile may have cancelled the batch.
+    """
+    cancellation = before
+    if cancellation is None and batch.lost:
+        cancellation = _cancellation(await up_to_date_view(ctx), batch.key)
+    return ctx.respond(_to_response(ctx, batch, cancellation))
+
+
+def _failed_part(ctx: RequestContext, failure: FailureRecord) -> response_schemas.FailedPart:
+    """Anyone with a scope on the batch gets this, so leave out what the token may not learn of the part's queue."""
+    if not moved_jobs.is_visible(ctx, failure.queue):
+        return response_schemas.FailedPart(queue=None, id=None, reason=None)
+
+    return response_schemas.FailedPart(
+        queue=identifiers.queue_name(failure.queue),
+        id=identifiers.message_id(*failure.position),
+        reason=failure.reason if moved_jobs.may_read(ctx, failure.queue) else None,
+    )
+
+
+def _to_response(ctx: RequestContext, batch: BatchState, cancellation: _Cancellation | None) -> response_schemas.Batch:
+    cancelled_by, failure = cancellation or (None, None)
     return response_schemas.Batch(
         name=identifiers.queue_name(batch.key),
         state=batch.state,
@@ -141,12 +181,13 @@ def _to_response(batch: BatchState, cancelled_by: str | None) -> response_schema
         fails_at_ms=batch.fails_ms,
         ended_at_ms=batch.ended_ms,
         cancelled_by=cancelled_by,
+        failed_part=None if failure is None else _failed_part(ctx, failure),
     )
 
 
 def to_detailed_response(ctx: RequestContext, view: View, batch: BatchState) -> response_schemas.Batch:
     """Return the response for a batch, including the visible queues that contain its dead letters."""
-    response = _to_response(batch, view.batch_cancelled_by(batch.key))
+    response = _to_response(ctx, batch, _cancellation(view, batch.key))
     keys = view.dead_letter_queues_of_batch(batch.number) if batch.dead else []
     response.dead_letter_queues = [identifiers.queue_name(key) for key in keys if moved_jobs.is_visible(ctx, key)]
     return response

@@ -88,3 +88,20 @@ async def test_a_cancelled_batch_is_shown_as_cancelled(raftq: Raftq) -> None:
     await raftq("batches", "create", "empty", "--then", "next", "1")
     await raftq("batches", "close", "empty")
     assert (await raftq("batches", "cancel", "empty")).out == "empty was done already: nothing was cancelled\n"
+
+
+async def test_a_batch_that_a_failure_has_cancelled_shows_that_part(raftq: Raftq) -> None:
+    await raftq("batches", "create", "import", "--dead", "cancel")
+    async with AsyncClient(raftq.node.url) as client:
+        await client.enqueue("parts", [NewMessage(body=1, batch="import")])
+        [message] = await client.lease("parts")
+        await client.reject("parts", [message.receipt], reason="no \x1b[2Jheader")
+
+    shown = (await raftq("batches", "show", "import")).out
+    lines = [" ".join(line.split()) for line in shown.splitlines()]
+    assert {"state done (cancelled by a failed part)", f"failed part {message.id} in parts"} <= set(lines)
+    assert ("reason rejected: no " in lines[3], "\x1b" in shown) == (True, False)
+
+    assert (await raftq("batches", "show", "import", "--json")).json["failed_part"]["id"] == message.id
+    for words in ["list"], ["close", "import"], ["create", "import", "--dead", "cancel"]:
+        assert "done (cancelled by a failed part)" in (await raftq("batches", *words)).out

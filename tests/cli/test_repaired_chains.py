@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from raftq import NewMessage, NextMessage
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
-from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
+from tests.cli.repairs_helpers import BACKUP, site  # noqa: F401 - a fixture
 
 TOOLS = ["undo of a purge", "undo of a deletion", "restore"]
 REFUND = NextMessage(queue="steps", body="refund", when="failed")
@@ -201,3 +201,34 @@ async def test_a_chain_that_has_sent_its_callback_stays_ended_when_its_dead_lett
     await site.repair(tool)
     await redrive(site)
     assert (await finish(site, "orders"), await finish(site, "steps")) == ([1], ["refund"])
+
+
+async def fail_a_batch_fast(site):
+    """Leave a dead letter, and a part that the leader has not removed yet."""
+    async with site.client.batch("import", then=REFUND, dead="cancel"):
+        receipts = await site.lease(batch="import")
+        await site.send(batch="import", delay_seconds=600)
+    await site.client.reject("jobs", receipts, reason="no header")
+
+
+async def test_a_restore_leaves_out_the_other_parts_of_a_batch_that_has_failed_fast(site):
+    await fail_a_batch_fast(site)
+    site.back_up()
+
+    left_out = (await site.repair("restore", "--as", "copy", "--json")).json["left_out"]
+    assert (left_out["cancelled"]["count"], site.copy("copy").info.delayed) == (1, 0)
+
+
+@pytest.mark.parametrize("words", ["queues undelete jobs.dead --yes", f"restore {BACKUP} --queue jobs.dead --add"])
+async def test_the_dead_letter_that_has_cancelled_a_batch_returns_and_runs_outside_it(site, words):
+    await fail_a_batch_fast(site)
+    site.back_up()
+    await site.client.purge_queue("jobs.dead")
+    site.cluster.expire()
+
+    assert (await site.raftq(*words.split())).code == 0
+    await site.client.redrive_messages("jobs.dead", [letter.id async for letter in site.client.find("jobs.dead")])
+    assert await finish(site, "jobs") == [1]
+    state = await site.client.batch("import").cancel()
+    assert (state.acked, state.lost, state.failed_part.reason) == (0, 1, "rejected: no header")
+    assert await finish(site, "steps") == ["refund"]

@@ -158,7 +158,10 @@ KINDS = {
     "counters": Kind(b"D", finish, lambda queue, _: queue.info.acked, ("counters",)),
     "batches": Kind(b"VH\x98", add_part, lambda _, first: first.batch, ("part of a batch", "memberships in batches")),
     "cancellations": Kind(
-        b"\xc1\xce", cancel, lambda _, first: first.obsolete, ("(cancelled)", "were cancelled", "has leased messages")
+        b"\xc1\xc2\xce",
+        cancel,
+        lambda _, first: first.obsolete,
+        ("(cancelled)", "were cancelled", "has leased messages"),
     ),
 }
 #: The tables that follow from other tables, hold the progress of the cluster's own work, or belong to no queue.

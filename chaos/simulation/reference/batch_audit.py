@@ -29,6 +29,7 @@ from raftq.queues.features.batches.batches import (
 from raftq.queues.features.batches.cancellations import CANCELLED
 from raftq.queues.features.batches.cancelled_parts import REMOVED_PARTS, decode_removed_parts
 from raftq.queues.features.batches.commands import InBatch
+from raftq.queues.features.batches.fail_fast import FAIL_FAST
 from raftq.queues.features.batches.follow_up_backlog import BACKLOG
 from raftq.queues.features.batches.follow_ups import SendCondition
 from raftq.queues.features.batches.purged_steps import PURGED_STEPS
@@ -104,6 +105,7 @@ def check(txn: Tables, live: Mapping[int, Iterable[tuple[int, int]]], *, from_ve
         if int.from_bytes(key[9:], "big") + len(results) > batch.parts or not batch.keep_ms:
             raise_invariant_broken(f"results {results} of {batch}")
     _check_part_queues(txn, batches)
+    _check_fail_fast(txn, batches)
     for key, _ in _table(txn, PURGED_STEPS, bytes):
         if txn.get(keys.queue_prefix(keys.QUEUE, keys.queue_of(key))) is not None:
             raise_invariant_broken(f"queue {keys.queue_of(key)} exists, and is marked as purged")
@@ -135,6 +137,15 @@ def _checked_parts_ahead(txn: Tables, running: Mapping[int, BatchRecord]) -> dic
         if step is None or step.key or numbers != list(_parts_in_follow_ups(step.then)):
             raise_invariant_broken(f"the batches {numbers} wait for {step}")
     return ahead
+
+
+def _check_fail_fast(txn: Tables, batches: Mapping[int, BatchRecord]) -> None:
+    for key, failure in _table(txn, FAIL_FAST, bytes):
+        batch = batches.get(int.from_bytes(key[1:], "big"))
+        if batch is None or not batch.key or not batch.dead_letter_ends_part:
+            raise_invariant_broken(f"{batch} fails fast, but is no named batch that counts dead letters")
+        if failure and txn.get(CANCELLED + key[1:]) is None:
+            raise_invariant_broken(f"{batch} has a failed part, and is not cancelled")
 
 
 def _is_being_forgotten(batch: BatchRecord, now_ms: int) -> bool:

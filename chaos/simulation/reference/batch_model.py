@@ -13,7 +13,16 @@ from typing import Any, Final
 import msgspec
 
 from raftq.queues import message_format, versions
-from raftq.queues.commands import CancelBatch, CloseBatch, CreateBatch, DeadStep, EnqueuePart, FollowUp, InBatch
+from raftq.queues.commands import (
+    CancelBatch,
+    CloseBatch,
+    CreateBatch,
+    CreateFailFastBatch,
+    DeadStep,
+    EnqueuePart,
+    FollowUp,
+    InBatch,
+)
 from raftq.queues.features import message_options
 from raftq.queues.features.batches import batches as real_batches
 from raftq.queues.features.batches import commands as limits
@@ -46,6 +55,8 @@ class BatchPart:
     can_return: bool = False
     #: The `failure` that the message has for its error callbacks, if it was acked after its cancellation.
     cancellation: tuple[str, str, str] | None = None
+    #: Whether the failure that has cancelled the batch was that of an earlier step of this part.
+    follows_failure: bool = False
 
     def complete(self, outcome: str, result: bytes = b"") -> None:
         if not self.outcome and self.batch.final_state is None:
@@ -64,6 +75,10 @@ class BatchPart:
     def on_removal(self, first_id: tuple[int, int, int]) -> None:
         if self.batch.owner.cancelled_by(self) is not None:
             self.batch.owner.removed_parts.add(first_id)
+
+    def on_failure(self) -> None:
+        """Called when this job's message is dead-lettered or discarded, after `failure` was set."""
+        self.batch.owner.fail_fast(self)
 
     def delivery_fields(self) -> tuple[str | None, bool, bool]:
         """Return the fields `batch`, `drops_result` and `part_passes_result` of the message's `Delivery`.
@@ -88,9 +103,7 @@ class BatchPart:
         self.named_part.is_dead_letter = not is_redrive
         if is_redrive:
             self.failure = None
-        is_counted = (
-            self.named_part.batch.final_state is None and self.named_part.batch.definition.dead_letter_ends_part
-        )
+        is_counted = self.named_part.batch.counts_dead_letters()
         stops = not self.batch.definition.batch and any(
             step.when in ("failed", "always") or (version >= versions.DEAD_CHAINS and step.counts_dead_letters())
             for step in _flatten(self.batch.then)
@@ -116,12 +129,12 @@ class PendingFollowUp:
         return self.when in ("failed", "always")
 
     def counts_dead_letters(self) -> bool:
-        batch = None if self.part is None else self.part.batch
-        return batch is not None and batch.final_state is None and batch.definition.dead_letter_ends_part
+        return self.part is not None and self.part.batch.counts_dead_letters()
 
     def drop(self) -> None:
         if self.part is not None:
-            self.part.complete("lost" if self.part.batch.cancelled_by is None else "cancelled")
+            is_lost = self.part.batch.cancelled_by is None or self.part.follows_failure
+            self.part.complete("lost" if is_lost else "cancelled")
 
 
 def _flatten(then: list[PendingFollowUp]) -> list[PendingFollowUp]:
@@ -153,9 +166,11 @@ class Batch:
     parts: list[BatchPart] = field(default_factory=list)
     #: The state reported to clients once the batch has ended. None while it runs.
     final_state: BatchState | None = None
-    #: The attribute that tells the error callbacks of a chain step about its failure, if it has one.
+    #: The attribute that tells the error callbacks about the failure of a chain step, or about `first_failure`.
     failure_attribute: dict[str, str] = field(default_factory=dict)
     cancelled_by: str | None = None
+    #: Queue key, message id and reason of the failure that has cancelled the batch, until its results are deleted.
+    first_failure: tuple[str, str, str] | None = None
     #: The batch was not closed in time.
     has_failed: bool = False
     #: Set when the batch completes: all parts were acked, and the named batch was not cancelled by then.
@@ -164,6 +179,13 @@ class Batch:
     counts_for_later_parts: bool = False
     #: For a completed chain step: the id under which the steps that it sends are recorded, if they are.
     step_id: MessagePosition | None = None
+
+    @property
+    def fails_fast(self) -> bool:
+        return isinstance(self.definition, CreateFailFastBatch)
+
+    def counts_dead_letters(self) -> bool:
+        return self.final_state is None and (self.definition.dead_letter_ends_part or self.fails_fast)
 
     def add_part(self) -> BatchPart:
         self.parts.append(BatchPart(self))
@@ -363,6 +385,35 @@ class Batches:
 
     # Completion and expiry of batches
 
+    def fail_fast(self, failed: BatchPart) -> None:
+        """Note the failure in each batch that fails fast and loses a part. The end of the command cancels the batch."""
+        assert failed.failure is not None
+        steps = [] if failed.batch.definition.batch else failed.batch.then
+        sent = _flatten(list(self._without_cancelled(_after_failure(steps, "succeeded"))))
+        dropped = [step.part for step in _flatten(steps) if step not in sent and step.part is not None]
+
+        for batch in self.stored:
+            lost = [part for part in (failed.named_part, *dropped) if part.batch is batch]
+            is_first = batch.final_state is None and batch.cancelled_by is None and batch.first_failure is None
+            if lost and batch.fails_fast and is_first:
+                batch.first_failure = self._in_whole_queue(failed.failure)
+                batch.failure_attribute = _failure_attribute(*batch.first_failure)
+                for part in lost:
+                    part.follows_failure = True
+
+    def _in_whole_queue(self, failure: tuple[str, str, str]) -> tuple[str, str, str]:
+        key, message_id, reason = failure
+        return next((name for name, whole in self._partitioned.items() if key in whole.keys), key), message_id, reason
+
+    def _cancel_after_failures(self) -> list[Batch]:
+        failed = [batch for batch in self.stored if batch.first_failure and batch.cancelled_by is None]
+        for batch in failed:
+            batch.cancelled_by = ""
+            if batch.final_state is None:
+                batch.closed = True
+                batch.due_ms = None
+        return failed
+
     def after_command(self, meta: Meta) -> None:
         """Called after each command, to complete the batches whose last part has finished."""
         self._complete_finished(meta)
@@ -378,12 +429,13 @@ class Batches:
         if meta.index != self._index:
             self._sent = 0
             self._index = meta.index
+        cancelled_now = self._cancel_after_failures()
         while done := self._finished():
             for batch in done:
                 self._complete(meta, batch, "done")
                 named = batch if batch.parent_part is None else batch.parent_part.batch
                 is_cancelled = named in self.stored and named.cancelled_by is not None
-                if not is_cancelled and self._drops_step_after_ack(batch):
+                if (not is_cancelled or named in cancelled_now) and self._drops_step_after_ack(batch):
                     is_cancelled = True
                     batch.parts[0].failure = batch.parts[0].cancellation
                 if (
@@ -391,9 +443,7 @@ class Batches:
                     and not batch.definition.batch
                     and batch.parts[0].failure
                 ):
-                    key, message_id, reason = batch.parts[0].failure
-                    key = next((name for name, whole in self._partitioned.items() if key in whole.keys), key)
-                    batch.failure_attribute = {"batch_failure": f"{key.partition('/')[2]} {message_id} {reason}"}
+                    batch.failure_attribute = _failure_attribute(*self._in_whole_queue(batch.parts[0].failure))
                 is_stopped = is_cancelled or batch.has_failed
                 batch.has_succeeded = not is_stopped and all(part.outcome == "acked" for part in batch.parts)
                 if not batch.definition.batch and self._version() >= versions.SENT_STEPS:
@@ -499,6 +549,7 @@ class Batches:
             return 0
         for part in batch.parts:
             part.result = b""
+        batch.first_failure = None
         last_ms = (batch.final_state.ended_ms or 0) + real_batches.BATCH_RETENTION_MS
         if (batch.due_ms or 0) < last_ms:
             batch.due_ms = last_ms
@@ -523,6 +574,10 @@ class Batches:
                     pending.drop()
                 part.batch.then = []
         self.orphaned_parts = []
+
+
+def _failure_attribute(queue_key: str, message_id: str, reason: str) -> dict[str, str]:
+    return {"batch_failure": f"{queue_key.partition('/')[2]} {message_id} {reason}"}
 
 
 def _follow_up_message(batch: Batch, follow_up: FollowUp) -> EnqueuePart:

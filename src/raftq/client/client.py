@@ -296,7 +296,7 @@ class AsyncClient(Operations):
         then: Then = (),
         open_seconds: float | None = None,
         result_seconds: float | None = None,
-        dead: Literal["wait", "count"] = "wait",
+        dead: Literal["wait", "count", "cancel"] = "wait",
     ) -> Batch:
         """Return a handle of a batch. Entering the handle creates the batch, and leaving it closes the batch.
         Messages that are enqueued with `batch=batch` are its parts. When all parts are done, the cluster sends
@@ -309,7 +309,8 @@ class AsyncClient(Operations):
             result_seconds: How long the results of the parts are stored after the batch has completed. The default
                 is a day, and the maximum 30 days. The name stays taken for as long.
             dead: With "wait", a dead-lettered part keeps the batch from completing until it is redriven or removed.
-                With "count", it counts as a lost part.
+                With "count", it counts as a lost part. With "cancel", the first part that fails for good also cancels
+                the batch, and the batch's `failed_part` names it.
 
         Example::
 

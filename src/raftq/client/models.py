@@ -532,6 +532,17 @@ class Jobs(Model, kw_only=True):
     jobs: list[Job]
 
 
+class FailedPart(Model, kw_only=True):
+    """The part, or the step before a part, whose failure has cancelled a batch with `dead="cancel"`."""
+
+    #: The queue in which the job has failed. None if the token has no scope on that queue.
+    queue: str | None = None
+    #: The id that the message had in that queue. None if the token has no scope on that queue.
+    id: str | None = None
+    #: `retention`, or `rejected` or `max_failures` with the worker's error. None without `read` on that queue.
+    reason: str | None = None
+
+
 class BatchState(Model, kw_only=True):
     """The state of a batch, with the counts of its parts by outcome."""
 
@@ -558,8 +569,11 @@ class BatchState(Model, kw_only=True):
     ended_at_ms: int | None = None
     #: Up to 10 queues that hold the batch's dead letters. Not set by `create` and `close`.
     dead_letter_queues: list[str] = []
-    #: Name of the token that cancelled the batch, or "" if no token was required. None if it was not cancelled.
+    #: Name of the token that cancelled the batch, or "" after a failure or if no token was required. None if it was not
+    #: cancelled.
     cancelled_by: str | None = None
+    #: With `dead="cancel"`: the failure that has cancelled the batch. It is stored for the batch's `result_seconds`.
+    failed_part: FailedPart | None = None
 
     @property
     def is_cancelled(self) -> bool:
@@ -594,7 +608,7 @@ class Parts(NamedTuple):
 
 
 class FailedJob(NamedTuple):
-    """The job of a chain whose failure has triggered an error callback."""
+    """The job whose failure has triggered an error callback of its chain, or of a batch with `dead="cancel"`."""
 
     queue: str
     #: The id that the message had in that queue.

@@ -185,7 +185,7 @@ class Client(SyncClient[AsyncClient]):
         then: Then = (),
         open_seconds: float | None = None,
         result_seconds: float | None = None,
-        dead: Literal["wait", "count"] = "wait",
+        dead: Literal["wait", "count", "cancel"] = "wait",
     ) -> SyncBatch:
         """Return a handle of a batch. Entering the handle creates the batch, and leaving it closes the batch.
         Messages that are enqueued with `batch=batch` are its parts. When all parts are done, the cluster sends
@@ -198,7 +198,8 @@ class Client(SyncClient[AsyncClient]):
             result_seconds: How long the results of the parts are stored after the batch has completed. The default
                 is a day, and the maximum 30 days. The name stays taken for as long.
             dead: With "wait", a dead-lettered part keeps the batch from completing until it is redriven or removed.
-                With "count", it counts as a lost part.
+                With "count", it counts as a lost part. With "cancel", the first part that fails for good also cancels
+                the batch, and the batch's `failed_part` names it.
 
         Example::
 
@@ -2269,9 +2270,10 @@ class SyncDelivery(SyncObject[Delivery]):
 
     @property
     def failed(self) -> FailedJob | None:
-        """For the error callback of a chain: the queue, id and reason of the job that has failed.
+        """For an error callback: the queue, id and reason of the job that has failed its chain, or has cancelled a
+        batch with `dead="cancel"`.
 
-        None for all other messages, including the callbacks of a batch, and if the job's queue was purged or deleted.
+        None for all other messages, and if the job's queue was purged or deleted.
         """
         return self._wrapped.failed
 

@@ -26,7 +26,15 @@ from raftq.queues.features.attempts import Attempt, CheckAttempts
 from raftq.queues.features.backups import ExpectNightlyBackups, RecordBackup
 from raftq.queues.features.batches.batches import BATCH_ATTRIBUTES
 from raftq.queues.features.batches.cancelled_parts import CancelMessages
-from raftq.queues.features.batches.commands import PARTS_MAX, CancelBatch, CloseBatch, CreateBatch, DeadStep, InBatch
+from raftq.queues.features.batches.commands import (
+    PARTS_MAX,
+    CancelBatch,
+    CloseBatch,
+    CreateBatch,
+    CreateFailFastBatch,
+    DeadStep,
+    InBatch,
+)
 from raftq.queues.features.bulk_actions import ManageMessages
 from raftq.queues.features.coalesced_enqueues import EnqueueSingles
 from raftq.queues.features.coalesced_jobs import AckSingles, LeaseSingles

@@ -317,3 +317,6 @@ DECLARED_SETTINGS: Final = 27
 WITHDRAWN_STARTS: Final = 27
 #: An `Expire` regroups a tenth as many groups and messages, so that it delays other queues less.
 SHORT_REGROUPING_STEPS: Final = 27
+
+#: The first part that fails for good can cancel its batch.
+FAIL_FAST_BATCHES: Final = 27

@@ -14,7 +14,7 @@ from typing import Any, Literal, get_args
 from msgspec import structs
 
 from raftq.client.consuming.delivery import lease_of
-from raftq.client.models import Attribute, DeadLetter
+from raftq.client.models import Attribute, DeadLetter, FailedPart
 from raftq.requests import DROPPED_RESULT_REASON, FAILURE_ATTRIBUTE, When
 from raftq.testing.message_index import MessageIndex
 from raftq.testing.recorded_message import RecordedLease, RecordedMessage
@@ -87,6 +87,11 @@ class SimulatedBatch:
     #: The batch's follow-up jobs. None until the batch is created.
     then: list[Job] | None = None
     counts_dead: bool = False
+    #: Whether the first failed part cancels the batch.
+    fails_fast: bool = False
+    #: The failure that has cancelled the batch, and the attribute that tells the error callbacks about it.
+    failed_part: FailedPart | None = None
+    failure: dict[str, Attribute] = field(default_factory=dict)
     keeps_results: bool = True
     is_closed: bool = False
     is_cancelled: bool = False
@@ -138,6 +143,8 @@ class SimulatedCluster:
         self._final_states: dict[str, dict[str, Any]] = {}
         #: Message id -> whether the transaction that has put the message into the outbox was rolled back.
         self.rollback_checks: dict[str, Callable[[], bool]] = {}
+        #: The batches that a failure in the current call of a handler has cancelled. They still have their parts.
+        self._failed_fast: list[SimulatedBatch] = []
         self._batches: dict[Key, SimulatedBatch] = defaultdict(lambda: SimulatedBatch(created_at_ms=self.wall_ms()))
 
     def wall_ms(self, seconds: float | None = None) -> int:
@@ -344,11 +351,25 @@ class SimulatedCluster:
                 self._final_states[job.dead_letter.id]["reason"] = "cancelled"
         return self._complete(job, "cancelled")
 
-    def end_leases(self) -> list[RecordedMessage]:
-        """End all leases, and remove the messages that were cancelled during their lease and not acked."""
+    def store_messages(self, messages: list[RecordedMessage]) -> None:
+        """Create the jobs of the recorded messages that have none yet."""
+        self.index.update(messages)
+        for message in self.index.take_new():
+            self.pending(message)
+
+    def end_leases(self, messages: list[RecordedMessage]) -> list[RecordedMessage]:
+        """End all leases, and remove the messages that were cancelled during their lease and not acked.
+
+        Also remove the parts of the batches that a failure has cancelled. `messages` are all recorded messages.
+        """
         jobs = self.leases
         self.leases = {}
-        return [message for job in jobs if job.is_cancelled for message in self.cancel(job)]
+        sent = [message for job in jobs if job.is_cancelled for message in self.cancel(job)]
+
+        while self._failed_fast:
+            self.store_messages(messages)  # the call may have added parts
+            sent += self._cancel_parts(self._failed_fast.pop())
+        return sent
 
     def needs_result(self, job: Job) -> bool:
         batch = self.batch_of(job.message)
@@ -365,7 +386,8 @@ class SimulatedCluster:
         batch = self._batches[key]
         if batch.then is None:
             batch.then = [self._new_job(message) for message in then]
-            batch.counts_dead = fields.get("dead") == "count"
+            batch.counts_dead = fields.get("dead") in ("count", "cancel")
+            batch.fails_fast = fields.get("dead") == "cancel"
             batch.keeps_results = fields.get("result_seconds") != 0
             batch.fails_seconds = self.now_seconds + (fields.get("open_seconds") or _OPEN_SECONDS)
 
@@ -385,12 +407,17 @@ class SimulatedCluster:
     def cancel_batch(self, key: Key) -> list[RecordedMessage]:
         """Close the batch, rule out its success, and cancel its parts. A batch that is done stays as it is."""
         batch = self._batches[key]
+        if batch.ended_at_ms is not None and not batch.has_failed:
+            return []
+
+        batch.is_closed = batch.is_cancelled = True
+        return self._cancel_parts(batch)
+
+    def _cancel_parts(self, batch: SimulatedBatch) -> list[RecordedMessage]:
         sent = []
-        if batch.ended_at_ms is None or batch.has_failed:
-            batch.is_closed = batch.is_cancelled = True
-            for job in batch.parts:
-                if job.outcome is None and self._jobs.get(job.message.id) is job:
-                    sent += self.cancel(job)
+        for job in batch.parts:
+            if job.outcome is None and self._jobs.get(job.message.id) is job:
+                sent += self.cancel(job)
         return sent
 
     def is_batch_cancelled(self, message: RecordedMessage) -> bool:
@@ -433,6 +460,9 @@ class SimulatedCluster:
     ) -> list[RecordedMessage]:
         """Move the message to its dead-letter queue."""
         self.mark_dead(job, reason)
+        if job.outcome is None:
+            self._fail_fast(job)
+
         old = job.message
         job.dead_letter = DeadLetter(
             queue=old.queue or "",
@@ -449,8 +479,31 @@ class SimulatedCluster:
             return [dead_letter, *self._complete(job, "lost")]
         return [dead_letter]
 
+    def _fail_fast(self, job: Job) -> None:
+        """Cancel each batch with `dead="cancel"` that loses a part through this job's failure."""
+        queue, message_id, reason = str(job.failure[FAILURE_ATTRIBUTE]).split(" ", 2)
+        for part in [job, *self._dropped_steps(job.then)]:
+            batch = self.batch_of(part.message)
+            if batch is None or not batch.fails_fast or batch.is_complete:
+                continue
+
+            if not batch.is_cancelled:
+                batch.is_closed = batch.is_cancelled = True
+                batch.failed_part = FailedPart(queue=queue, id=message_id, reason=reason)
+                batch.failure = job.failure
+                self._failed_fast.append(batch)
+            if part is not job and batch.failure is job.failure:
+                part.outcome = "lost"
+
+    def _dropped_steps(self, then: Sequence[Job]) -> Iterator[Job]:
+        """Yield the follow-up jobs, at any depth, that a failure drops."""
+        for step in then:
+            if step.message.when in (None, "succeeded") or self.is_batch_cancelled(step.message):
+                yield step
+                yield from self._dropped_steps(step.then)
+
     def _counts_dead(self, job: Job) -> bool:
-        """Return whether the job, or a later step of its chain, is a part of a batch with `dead="count"`."""
+        """Return whether the job, or a later step of its chain, is a part of a batch that waits for no dead letter."""
         batch = self.batch_of(job.message)
         return (batch is not None and batch.counts_dead) or any(map(self._counts_dead, job.then))
 
@@ -464,7 +517,7 @@ class SimulatedCluster:
                 succeeded = not is_stopped and all(part.outcome == "acked" for part in batch.parts)
                 default: When = "succeeded" if is_stopped else "always"
                 for follower in self._select_followers(batch.then or (), default, succeeded=succeeded):
-                    follower.attributes = {"batch": key.name, **_counts(batch.parts)}
+                    follower.attributes = {"batch": key.name, **_counts(batch.parts), **batch.failure}
                     follower.batch_results = None if batch.has_failed else [part.result for part in batch.parts]
                     sent.append(self._send(follower))
         return sent
@@ -537,7 +590,7 @@ class SimulatedCluster:
             elif succeeded and not is_due:
                 self._drop(follower)
             else:
-                follower.outcome = "cancelled" if is_cancelled else "lost"
+                follower.outcome = follower.outcome or ("cancelled" if is_cancelled else "lost")
                 yield from self._select_followers(follower.then, "succeeded", succeeded=False)
 
     def _drop(self, job: Job) -> None:

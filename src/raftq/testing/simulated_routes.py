@@ -91,6 +91,7 @@ class SimulatedRoutes:
             created_at_ms=batch.created_at_ms,
             ended_at_ms=batch.ended_at_ms,
             cancelled_by="" if batch.is_cancelled else None,
+            failed_part=batch.failed_part,
         )
 
     def check_creation(self, key: Key) -> None:
@@ -106,8 +107,9 @@ class SimulatedRoutes:
 
     def check_parts(self, messages: Sequence[RecordedMessage]) -> None:
         for message in messages:
-            if self._cluster.is_batch_cancelled(message):
-                detail = f"The batch {message.batch} was cancelled."
+            if (batch := self._cluster.batch_of(message)) is not None and batch.is_cancelled:
+                cause = "" if batch.failed_part is None else ", because a part has failed"
+                detail = f"The batch {message.batch} was cancelled{cause}."
                 fields = {"title": "conflict", "detail": detail, "reason": "batch_ended", "batch_cancelled": True}
                 raise BatchCancelled(409, fields)
             if self._is_late(message):
@@ -124,9 +126,7 @@ class SimulatedRoutes:
         return batch.is_complete and not is_duplicate
 
     def store_messages(self) -> None:
-        self._cluster.index.update(self._messages())
-        for message in self._cluster.index.take_new():
-            self._cluster.pending(message)
+        self._cluster.store_messages(self._messages())
 
     def _catch_up(self) -> None:
         """Do what a cluster does without a worker: store the recorded messages, and complete batches."""

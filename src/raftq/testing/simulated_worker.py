@@ -262,7 +262,7 @@ class SimulatedWorker:
                         else:
                             yield from self._handle(job, handlers)
                     finally:
-                        self._messages += jobs.end_leases()
+                        self._messages += jobs.end_leases(self._messages)
                 if jobs.group_limit(message) < math.inf and jobs.status(message.id)["state"] == "ready":
                     blocked.add(jobs.group_of(message))
             after_batches = jobs.complete_batches()

@@ -1,6 +1,7 @@
 """Rules about batches for the comparison with the model."""
 
-from functools import cache
+from functools import cache, partial
+from random import Random
 from typing import Any
 
 import msgspec
@@ -17,6 +18,7 @@ from raftq.queues.commands import (
     CancelMessages,
     CloseBatch,
     CreateBatch,
+    CreateFailFastBatch,
     DeadStep,
     DefineQueue,
     DefineQueueWithOptions,
@@ -28,6 +30,7 @@ from raftq.queues.commands import (
     InBatch,
     MessageOption,
     Nack,
+    NackWithReason,
     NackWithTraceback,
     PurgeQueue,
     QueueSettings,
@@ -36,6 +39,7 @@ from raftq.queues.commands import (
     RejectWithTraceback,
     RequestKey,
     Slots,
+    Transact,
 )
 from raftq.queues.features.batches.follow_ups import SendCondition
 from raftq.replication.commands import SetVersion
@@ -85,6 +89,21 @@ def options_of(batches: tuple[str, ...], has_when: bool) -> Any:
     return st.one_of(st.builds(InBatch, names), st.builds(InBatch, names, then), st.builds(InBatch, st.none(), then))
 
 
+def random_steps(random: Random, batches: list[str], depth: int = 0) -> list[FollowUp]:
+    steps = []
+    for _ in range(random.choice([0, 1, 2] if depth < 2 else [0])):
+        later_option = InBatch(random.choice([None, *batches]), random_steps(random, batches, depth + 1))
+        options = [later_option if later_option.batch or later_option.then else None, random.choice(WHENS)]
+        queue = random.choice(["default/a", "default/b"])
+        steps.append(FollowUp(queue, small(b"step", 1)[0], [raw(option) for option in options if option is not None]))
+    return steps
+
+
+def random_option(random: Random, batches: list[str]) -> InBatch:
+    then = random_steps(random, batches)
+    return InBatch(random.choice([None, None, *batches] if then else batches), then)
+
+
 class BatchRules(RuleBasedStateMachine):
     """The rules of a machine that has `do`, `lease` and what else `test_model` uses."""
 
@@ -118,7 +137,8 @@ class BatchRules(RuleBasedStateMachine):
     )
     def create_batch(self, name: str, open_ms: int, keep_ms: int | None, dead_ends: bool, data: st.DataObject) -> None:
         then = data.draw(then_of(self.batches(data), self.has_when))
-        command = CreateBatch(name, then, open_ms, keep_ms or 0, dead_ends)
+        kind = data.draw(st.sampled_from([CreateBatch, CreateBatch, CreateFailFastBatch]))
+        command = kind(name, then, open_ms, keep_ms or 0, dead_ends)
         for _ in range(1 + dead_ends):
             self.do(command)
 
@@ -291,6 +311,60 @@ class BatchRules(RuleBasedStateMachine):
             self.do(AckWithResults(key, number, named, results=results_of(named)))
         self.end_entry()  # compares the views
 
+    @rule(seed=st.integers(0, 1_000), rounds=st.just(1))
+    def batches_fail_fast(self, seed: int, rounds: int) -> None:
+        """Let the parts of two batches, and the steps before them, end in many ways."""
+        random = Random(seed)
+        self.do(SetVersion(versions.FAIL_FAST_BATCHES))
+        target = random.choice([None, "default/dead"])
+        given = QueueSettings(dead_letter_queue=target, max_failures=1, retention_ms=random.choice([None, 2_000]))
+        only = ["dead_letter_queue", "paused", "max_failures", "retention_ms"]
+        self.do(DefineQueueWithOptions("default/a", given, True, only, options={"result_ms": 60_000}))
+
+        for _ in range(rounds):
+            names: list[str] = []
+            for kind in random.choice([CreateBatch, CreateFailFastBatch]), CreateFailFastBatch:
+                name = f"default/f{self.model.batches._last}"
+                times = random.choice([700, 600_000, 600_000]), random.choice([0, 1_000])
+                self.do(kind(name, random_steps(random, names), *times, random.random() < 0.5))
+                names.append(name)
+
+            for _ in range(3):
+                self.add_parts(random_option(random, names), random.choice([1, 2]))
+            for _ in range(6):
+                self.end_parts(random, random.choice(names))
+                self.end_entry()  # compares the views
+
+    def end_parts(self, random: Random, name: str) -> None:
+        what = random.choice(["settle"] * 6 + ["expire", "close", "cancel", "redrive", "purge"])
+        if what == "expire":
+            self.lease("default/a", random.choice([0, 2]), 500, None, 8 << 20, False)
+            self.time_passes(2_500, 2_500, 1_000)
+        elif what == "close":
+            self.do(random.choice([CloseBatch, CloseBatch, CancelBatch])(name))
+        elif what == "redrive":
+            self.do(Redrive(random.choice(["default/dead", "default/a.dead"]), "default/a"))
+            self.time_passes(1, 600, 1_000)
+        elif what == "purge":
+            self.do(PurgeQueue("default/a"))
+        else:
+            self.lease("default/a", 3, None, None, 8 << 20, False)
+            queue = self.model.queues.get("default/a")
+            for message in queue.messages[:1] if queue and (what == "cancel" or random.random() < 0.2) else ():
+                self.do(CancelMessage(queue.key, *queue.id_of(message)))
+            if self.leases:
+                self.settle_in_transaction(random, name)
+
+    def settle_in_transaction(self, random: Random, name: str) -> None:
+        """Settle each message of the last lease in its own way, and perhaps add a part after a failure."""
+        key, number, lease_id, slots = self.leases[-1]
+        kinds = [Ack, Ack, partial(Reject, reason="bad"), partial(NackWithReason, reason="503")]
+        operations = [random.choice(kinds)(key, number, [Slots(lease_id, [slot])]) for slot in range(slots)]
+        if random.random() < 0.3:
+            options = [AppliedOption(raw(InBatch(name)))]
+            operations.append(EnqueueWithOptions("default/a", small(b"part", 1), options=options))
+        self.do(Transact("default", operations))
+
     def add_parts(self, option: InBatch, count: int) -> None:
         self.do(EnqueueWithOptions("default/a", small(b"part", count), options=[AppliedOption(raw(option))]))
 
@@ -350,6 +424,9 @@ class BatchRules(RuleBasedStateMachine):
         for batch in named:
             assert view.batch(batch.definition.batch) == batch.info()
             assert view.batch_cancelled_by(batch.definition.batch) == batch.cancelled_by
+            failure = view.batch_failure(batch.definition.batch)
+            shown_failure = failure and (failure.queue, "-".join(map(str, failure.position)), failure.reason)
+            assert shown_failure == batch.first_failure
             self.same_parts_to_cancel(view, batch)
             dead_in = {queue for name, queue in letters if name == batch.definition.batch}
             assert set(view.dead_letter_queues_of_batch(batch.number)) == dead_in

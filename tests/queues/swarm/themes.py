@@ -48,6 +48,10 @@ _CANCELLED_BATCHES = Theme(
     {c.CreateBatch: 4, c.EnqueueWithOptions: 4, c.CancelBatch: 3, c.CloseBatch: 0, c.LeaseBy: 2, c.LeaseGroups: 1},
     {"no batch": 0.2, "then": 0.7, "when": 0.5},
 )
+_FAIL_FAST_BATCHES = Theme(
+    {c.CreateFailFastBatch: 8, c.CreateBatch: 0.5, c.EnqueueWithOptions: 4, c.LeaseBy: 3, c.Reject: 3, c.Enqueue: 0},
+    {"no batch": 0.3, "then": 0.6, "when": 0.4},
+)
 _CANCELLED_STEPS = Theme(
     {
         c.EnqueueWithOptions: 4,
@@ -74,7 +78,7 @@ _LEDGERS = Theme(
 )
 _STARTED_JOBS = Theme({c.ExtendWithReason: 15, c.EnqueueStartedRepair: 3, c.Release: 2, c.MoveMessages: 2}, {})
 THEMES = (
-    *(_NONE, _NONE, _BUSY_FAIR_QUEUES, _FAILING_BATCHES, _FAILING_CHAINS),
+    *(_NONE, _NONE, _BUSY_FAIR_QUEUES, _FAILING_BATCHES, _FAILING_CHAINS, _FAIL_FAST_BATCHES),
     *(_CANCELLED_BATCHES, _CANCELLED_STEPS, _REPAIRS, _STARTED_JOBS, _IMPLICIT_QUEUES, _LEDGERS),
 )
 _WAITS = Theme(

@@ -214,6 +214,7 @@ class Story:
         await self._coalesced()
         await self._coalesced_jobs()
         await self._cancelled_batch()
+        await self._failed_fast()
         await self._outage()
         await self._tracebacks()
         await self._kept_lone_attempt()
@@ -1040,6 +1041,20 @@ class Story:
         await self._do(CancelMessages("default/chunks", *added.messages()[0][:3], "web", 2))
         # With a request id, the lease enters the log even if the leader has already removed the other parts.
         await self._do(Lease("default/chunks", 1, request=RequestKey("chunks-1", 60 * MINUTE_MS)))
+
+    async def _failed_fast(self) -> None:
+        """A batch that a step before a part has cancelled, and a batch that waits for its first failure."""
+        name = "default/pages"
+        callback = FollowUp("default/alerts", _part("failed"), [_raw(SendCondition("failed"))])
+        await self._do(commands.CreateFailFastBatch("default/book", [callback], MONTH_MS, MONTH_MS))
+        await self._do(commands.CreateFailFastBatch("default/sequel", [], MONTH_MS, 0, dead_letter_ends_part=False))
+
+        parse = FollowUp(name, _part("parse"), [_raw(InBatch("default/book"))])
+        await self._do(
+            EnqueueWithOptions(name, [_part("fetch")], options=[AppliedOption(_raw(InBatch(None, [parse])))])
+        )
+        leased = await self._do(Lease(name, 1))
+        await self._do(commands.Reject(name, leased.queue_number, [Slots(leased.lease_id, [0])], "not found"))
 
     async def _extended_late(self) -> None:
         """A lease that has expired and continues, for one of its messages."""

@@ -327,6 +327,8 @@ def dead_letter(
     for m in dead:
         strict_order.on_failure(queue, m)
         queue.end(m, "dead", reason, is_dead_letter=key is not None)
+        if m.part is not None:
+            m.part.on_failure()
         if key is None:
             queue.counts["discarded"] += 1
             continue

@@ -5,7 +5,7 @@ A batch is a set of messages (its parts) that triggers follow-up messages when a
 
 from contextlib import suppress
 from time import monotonic
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import click
 
@@ -26,7 +26,7 @@ from raftq.common.terminals import escape_unprintable
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
-    from raftq.client.models import BatchState, PendingPart
+    from raftq.client.models import BatchState, FailedPart, PendingPart
 
 #: Interval at which the batch is polled while a progress bar is shown.
 _POLL_SECONDS = 0.5
@@ -69,18 +69,24 @@ def list_all(prefix: str, undone: bool) -> None:
 @click.option(
     "--open", "open_seconds", type=Duration(0.001), help="The batch fails unless it is closed within this time.  [1h]"
 )
+@click.option(
+    "--dead",
+    type=click.Choice(["wait", "count", "cancel"]),
+    default="wait",
+    help="If a part becomes a dead letter: wait for its redrive, count it as lost, or also cancel the batch.  [wait]",
+)
 @queue_options
-def create(batch: str, open_seconds: float | None, **then: Any) -> None:
+def create(batch: str, open_seconds: float | None, dead: Literal["wait", "count", "cancel"], **then: Any) -> None:
     """Create a batch, or reuse an existing batch with the same name and options.
 
     Add parts with raftq enqueue --batch. After the last part, close the batch with raftq batches close.
     """
     messages = next_messages(**then)
     state = call_cluster(
-        lambda client: client.batch(batch, then=messages, open_seconds=open_seconds).create(),
+        lambda client: client.batch(batch, then=messages, open_seconds=open_seconds, dead=dead).create(),
         hints=ErrorHints(unknown="repeat it"),
     )
-    print_result(dict(state), f"{batch} is {state.state}, with {state.parts:,} parts")
+    print_result(dict(state), f"{batch} is {_state(dict(state))}, with {state.parts:,} parts")
 
 
 @batches.command()
@@ -98,6 +104,8 @@ def show(batch: str, wait: float) -> None:
     if print_if_json({**dict(batch_state), "pending": [dict(part) for part in pending.parts]}):
         return
     rows = [("batch", batch), ("state", _state(dict(batch_state))), ("cancelled by", batch_state.cancelled_by or "-")]
+    if batch_state.failed_part is not None:
+        rows += _failure_rows(batch_state.failed_part)
     rows += [(_title(name), format_value(batch_state[name])) for name in _COUNTS]
     rows += [
         ("dead letters in", ", ".join(batch_state.dead_letter_queues) or "-"),
@@ -130,7 +138,7 @@ def results(batch: str) -> None:
 def close(batch: str) -> None:
     """Close a batch, so that it completes when all of its parts are done."""
     state = call_cluster(lambda client: client.batch(batch).close(), hints=ErrorHints(unknown="repeat it"))
-    print_result(dict(state), f"{batch} is {state.state}: {state.left:,} of {state.parts:,} parts are left")
+    print_result(dict(state), f"{batch} is {_state(dict(state))}: {state.left:,} of {state.parts:,} parts are left")
 
 
 @batches.command()
@@ -175,6 +183,14 @@ async def _fetch_pending_parts(client: AsyncClient, batch: BatchState) -> Pendin
     return PendingParts(parts=[])
 
 
+def _failure_rows(part: FailedPart) -> list[tuple[str, str]]:
+    if part.queue is None:
+        return [("failed part", "in a queue on which this token has no scope")]
+
+    reason = f"hidden: it needs read on {part.queue}" if part.reason is None else escape_unprintable(part.reason)
+    return [("failed part", f"{part.id} in {part.queue}"), ("reason", reason)]
+
+
 def _print_pending(batch: BatchState, pending: PendingParts) -> None:
     if pending.parts:
         echo()
@@ -205,6 +221,8 @@ def _title(name: str) -> str:
 
 
 def _state(batch: dict[str, Any]) -> str:
+    if batch.get("failed_part") is not None:
+        return f"{batch['state']} (cancelled by a failed part)"
     return f"{batch['state']}{'' if batch.get('cancelled_by') is None else ' (cancelled)'}"
 
 

@@ -151,9 +151,10 @@ class Delivery:
 
     @property
     def failed(self) -> FailedJob | None:
-        """For the error callback of a chain: the queue, id and reason of the job that has failed.
+        """For an error callback: the queue, id and reason of the job that has failed its chain, or has cancelled a
+        batch with `dead="cancel"`.
 
-        None for all other messages, including the callbacks of a batch, and if the job's queue was purged or deleted.
+        None for all other messages, and if the job's queue was purged or deleted.
         """
         return self._failed
 

@@ -56,6 +56,14 @@ class MessageOption(msgspec.Struct, array_like=True, forbid_unknown_fields=True,
         """
         return self
 
+    def reserved_part(self) -> tuple[int, int] | None:
+        """Return (batch number, index in the batch) if a stored follow-up message with this option is a part."""
+        return None
+
+    def next_steps(self) -> Sequence[FollowUp]:
+        """Return the follow-ups of a message with this option."""
+        return ()
+
     def is_cancelled(self, state: State) -> bool:
         """Return whether a follow-up message with this option was cancelled while it was waiting to be sent."""
         return False

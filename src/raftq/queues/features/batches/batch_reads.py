@@ -5,7 +5,7 @@ from typing import Final, Literal
 
 from raftq.queues import keys
 from raftq.queues.command_base import Reply
-from raftq.queues.features.batches import cancellations, queues_with_parts
+from raftq.queues.features.batches import cancellations, fail_fast, queues_with_parts
 from raftq.queues.features.batches.batches import (
     BATCH_NAME,
     UNFINISHED,
@@ -74,6 +74,11 @@ class BatchReads(Reads):
         """Return the name of the token that cancelled a batch ("" without tokens), or None if it was not cancelled."""
         number = self._state.component(Batches).number_of(key)
         return None if number is None else cancellations.cancelled_by(self._state, number)
+
+    def batch_failure(self, key: str) -> fail_fast.FailureRecord | None:
+        """Return the failure that has cancelled a batch, for as long as it is stored."""
+        number = self._state.component(Batches).number_of(key)
+        return None if number is None else fail_fast.find_failure(self._state, number)
 
     def batches(
         self,

@@ -27,6 +27,7 @@ from raftq.queues.expiry import CLEANUP_HANDLERS, GLOBAL_TIMER_HANDLERS, READ_BY
 from raftq.queues.features import message_options, partition_routing
 from raftq.queues.features.batches import (
     cancellations,
+    fail_fast,
     failed_jobs,
     follow_up_backlog,
     follow_ups,
@@ -114,7 +115,8 @@ class BatchRecord(msgspec.Struct, array_like=True, gc=False):
     #: The job's result, if this is an unnamed batch: one that tracks a single message with follow-ups. Such a batch
     #: completes and is deleted in the command that sets the result. So the result is written to a table only if the
     #: follow-ups are postponed, and this record waits in `follow_up_backlog` until they are sent. For a job
-    #: that has failed, the field also contains the failure: read it with `failed_jobs.split`.
+    #: that has failed, the field also contains the failure: read it with `failed_jobs.split`. In the copy that sends
+    #: the follow-ups of a named batch, it contains the failure that has cancelled the batch.
     result: bytes = b""
 
     def is_done(self) -> bool:
@@ -176,6 +178,8 @@ class Batches(Feature):
         self._dirty: dict[int, BatchRecord] = {}
         #: Number of a batch whose message has left a queue in the current command -> its `_Sender.step`, if unnamed.
         self._steps: dict[int, MessagePosition] = {}
+        #: Numbers of the batches that a failure in the current command cancels. `after_command` does that.
+        self._to_cancel: list[int] = []
         self._backlog = follow_up_backlog.FollowUpBacklog(state)
         #: Number of each cancelled batch that may still have parts -> who cancelled it.
         self.cancelled: dict[int, str] = {}
@@ -271,6 +275,10 @@ class Batches(Feature):
             self._state.wall_timers.remove(record.due_ms, _key(number))
 
     def cancel(self, number: int, by: str) -> None:
+        """Cancel a batch that is running or has failed. A running batch is also closed."""
+        if self._running_for_update(number) is not None:
+            self.close(number)
+
         cancellations.add(self._state, number, by)
         if not self.cancelled:
             self._state.hooks.by_queue.clear()
@@ -287,9 +295,12 @@ class Batches(Feature):
 
     @override
     def after_command(self, meta: Meta) -> Iterator[QueueRecord]:
-        """Complete the closed batches whose parts have all finished, the oldest first, and write all
-        changed batches.
+        """Cancel the batches that have failed fast, complete the closed batches whose parts have all finished, the
+        oldest first, and write all changed batches.
         """
+        while self._to_cancel:
+            self.cancel(self._to_cancel.pop(), "")
+
         dirty = self._dirty
         while done := self._batches_to_complete():
             for number in done:
@@ -320,7 +331,13 @@ class Batches(Feature):
         named = number if record.key else parent
         is_cancelled = named is not None and cancellations.cancelled_by(self._state, named) is not None
         step = None if record.key else self._steps.get(number)
-        return _Sender(msgspec.structs.replace(record, failed=True) if is_cancelled else record, step)
+        if not is_cancelled:
+            return _Sender(record, step)
+
+        stopped = msgspec.structs.replace(record, failed=True)
+        if record.key and (failure := fail_fast.find_failure(self._state, number)) is not None:
+            stopped.result = failed_jobs.encode(failure.queue, failure.position, failure.reason)
+        return _Sender(stopped, step)
 
     def _next_to_send(self, meta: Meta, sender: _Sender, *, may_send: bool) -> _Sender | None:
         """Called when the batch `sender` completes. Return the batch whose follow-up messages to send now, or None.
@@ -463,6 +480,8 @@ class Batches(Feature):
         dead_parts_first = record.due_ms >= last_ms and self._state.cluster.version < versions.DEAD_PARTS_LAST
         if not self._remove(step, chain(results, self._dead_part_records(number) if dead_parts_first else ())):
             return
+        if record.dead_letter_ends_part:
+            fail_fast.remove(self._state, number)
         self._state.wall_timers.remove(record.due_ms, key)
         if record.due_ms < last_ms:
             record.due_ms = last_ms
@@ -762,6 +781,8 @@ class Batches(Feature):
     ) -> None:
         if self._state.cluster.version >= versions.FAILED_JOB_ATTRIBUTE:
             self._record_failures(queue, message_range, reason)
+        if reason not in fail_fast.REMOVAL_REASONS and self._state.cluster.version >= versions.FAIL_FAST_BATCHES:
+            self._fail_fast(queue, message_range, reason)
         if not is_dead_letter:
             outcome: PartOutcome = "cancelled" if reason == "cancelled" else "lost"
             for _, count, record in self._take_parts(
@@ -776,6 +797,32 @@ class Batches(Feature):
             record = self._running_for_update(parts.batch)
             if record is not None and not record.key and record.dead_letter_ends_part:
                 record.result = failed_jobs.describe(self._state, queue, priority, keys.position_of(key)[1], reason)
+
+    def _fail_fast(self, queue: QueueRecord, message_range: MessageRange, reason: str) -> None:
+        """Store the first failure of each batch that these failed messages cancel."""
+        state = self._state
+        priority = message_range.priority
+        for key, parts in self._overlapping_parts(queue.number, priority, message_range.first, message_range.count):
+            position = (queue.number, priority, max(message_range.first, keys.position_of(key)[1]))
+            for number, lost_steps in self._batches_losing_parts(parts.batch).items():
+                if not fail_fast.awaits_failure(state, number) or self._running_for_update(number) is None:
+                    continue
+
+                full_reason = failed_jobs.full_reason(state, position, reason)
+                failure = fail_fast.FailureRecord(state.whole_queue_key(queue.key), position, full_reason, lost_steps)
+                fail_fast.store_failure(state, number, failure)
+                self._to_cancel.append(number)
+
+    def _batches_losing_parts(self, number: int) -> dict[int, list[int]]:
+        """Return the batches that lose a part if a message of this batch fails, each with its parts among the message's
+        later steps. Those steps are searched only if a batch that fails fast waits for them.
+        """
+        found: dict[int, list[int]] = {self.named_batch(number)[0]: []}
+        if any(fail_fast.awaits_failure(self._state, ahead) for ahead in parts_ahead.read(self._state, number)):
+            step = self._dirty.get(number) or self.read(number)
+            for batch, part in follow_ups.dropped_parts(self._state, step.then):
+                found.setdefault(batch, []).append(part)
+        return found
 
     @override
     def on_move(

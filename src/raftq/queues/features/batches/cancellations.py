@@ -15,7 +15,7 @@ CANCELLED = table(b"\xc1")
 
 
 class CancellationRecord(msgspec.Struct, array_like=True, gc=False):
-    #: Name of the token that cancelled the batch first, or "" if the node required no token.
+    #: Name of the token that cancelled the batch first. "" if the node required no token, or after a failure.
     by: str
 
 

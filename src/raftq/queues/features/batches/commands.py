@@ -11,7 +11,7 @@ from raftq.queues import keys, records, versions
 from raftq.queues.command_base import TOO_EARLY, Effect, QueueCommand, Refused, handles
 from raftq.queues.enqueue import count_per_part
 from raftq.queues.features import message_options
-from raftq.queues.features.batches import cancellations, parts_ahead
+from raftq.queues.features.batches import cancellations, fail_fast, parts_ahead
 from raftq.queues.features.batches.batch_reads import BatchState, state_of
 from raftq.queues.features.batches.batches import Batches, BatchRecord, PartId
 from raftq.queues.features.batches.follow_ups import FAILURE_MESSAGE_AHEAD, has_failure_message, stop_at_dead_letter
@@ -60,6 +60,14 @@ class CreateBatch(QueueCommand, tag=44):
     @override
     def needs_disk_space(self) -> bool:
         return True
+
+
+class CreateFailFastBatch(CreateBatch, tag=132):
+    """Create a batch that its first failed part cancels (see `fail_fast`). Such a batch waits for no dead letter."""
+
+    since = versions.FAIL_FAST_BATCHES
+    feature_name = 'Batches with dead="cancel"'
+    dead_letter_ends_part: bool = True
 
 
 class CloseBatch(QueueCommand, tag=45):
@@ -137,6 +145,14 @@ class InBatch(MessageOption, tag=1):
         return InBatch(self.batch, _reserve_follow_ups(state, self.then), is_reserved=True, part=part)
 
     @override
+    def reserved_part(self) -> PartId | None:
+        return self.part
+
+    @override
+    def next_steps(self) -> list[FollowUp]:
+        return self.then
+
+    @override
     def is_cancelled(self, state: State) -> bool:
         return self.part is not None and cancellations.cancelled_by(state, self.part[0]) is not None
 
@@ -148,7 +164,8 @@ class InBatch(MessageOption, tag=1):
     @override
     def on_drop(self, state: State) -> list[FollowUp]:
         if self.part is not None:
-            state.component(Batches).part_ended(self.part, 1, "cancelled" if self.is_cancelled(state) else "lost")
+            is_cancelled = self.is_cancelled(state) and not fail_fast.is_lost_step(state, *self.part)
+            state.component(Batches).part_ended(self.part, 1, "cancelled" if is_cancelled else "lost")
         return self.then
 
 
@@ -196,7 +213,8 @@ def _validate_option(state: State, option: InBatch, depth: int = 1) -> Refused |
         if found is None:
             return Refused("unknown_batch", f"there is no batch {name}", option.batch)
         if cancellations.cancelled_by(state, found[0]) is not None:
-            return Refused("batch_ended", f"the batch {name} was cancelled")
+            cause = "" if fail_fast.find_failure(state, found[0]) is None else ", because a part has failed"
+            return Refused("batch_ended", f"the batch {name} was cancelled{cause}")
         if found[1].ended_ms is not None:
             return Refused("batch_ended", f"the batch {name} has ended: choose another name")
         if found[1].parts >= PARTS_MAX:
@@ -249,7 +267,7 @@ def _validate_times(state: State, command: CreateBatch) -> Refused | None:
     return Refused("invalid", f"a batch needs a time limit of up to 30 days, and keeps results for up to {keep_text}")
 
 
-@handles(CreateBatch)
+@handles(CreateBatch, CreateFailFastBatch)
 def create(state: State, meta: Meta, command: CreateBatch) -> tuple[BatchState | Refused, list[Effect]]:
     batches = state.component(Batches)
     name = command.batch.partition("/")[2]
@@ -269,11 +287,17 @@ def create(state: State, meta: Meta, command: CreateBatch) -> tuple[BatchState |
     if batches.counters().running >= RUNNING_MAX:
         return Refused("too_many_batches", f"{RUNNING_MAX:,} batches are open already"), []
     due_ms = keys.after(meta.wall_ms, command.open_ms)
+    fails_fast = isinstance(command, CreateFailFastBatch)
+    dead_letter_ends_part = command.dead_letter_ends_part or fails_fast
     record = BatchRecord(
-        *(command.batch, _reserve_follow_ups(state, command.then), None, digest, command.dead_letter_ends_part),
+        *(command.batch, _reserve_follow_ups(state, command.then), None, digest, dead_letter_ends_part),
         *(command.keep_ms, meta.wall_ms, due_ms, False),
     )
-    return state_of(batches.create(record), record, created=True), []
+
+    number = batches.create(record)
+    if fails_fast:
+        fail_fast.on_create(state, number)
+    return state_of(number, record, created=True), []
 
 
 @handles(CloseBatch, CancelBatch)
@@ -288,7 +312,7 @@ def close(state: State, meta: Meta, command: CloseBatch) -> tuple[BatchState | R
             batches.cancel(number, command.by)
     elif record.failed:
         return Refused("batch_ended", _NOT_CLOSED_IN_TIME), []
-    if record.ended_ms is None:
+    elif record.ended_ms is None:
         batches.close(number)
     reply = state_of(number, record)
     if not record.left and record.ended_ms is None:  # the batch completes at the end of this command

@@ -9,7 +9,7 @@ a part of a cancelled batch is never sent, and counts as a failure for its own f
 Invariant: when a batch completes, each of its follow-ups is either sent or dropped, exactly once.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, override
 
 import msgspec
@@ -113,6 +113,25 @@ def select(state: State, then: Sequence[FollowUp], default: When, *, succeeded: 
             selected += failure_messages
             count += more
     return selected, count
+
+
+def dropped_parts(
+    state: State, then: Sequence[FollowUp], default: When = "succeeded", *, sends_callbacks: bool = True
+) -> Iterator[tuple[int, int]]:
+    """Yield (batch number, index in the batch) of each part among these stored follow-ups, at any depth, that a failure
+    would drop. This changes nothing.
+    """
+    for follow_up in then:
+        options = [message_options.decode(raw) for raw in follow_up.options]
+        when = next((option.when for option in options if isinstance(option, SendCondition)), default)
+        is_due = sends_callbacks and when != "succeeded"
+        if is_due and not any(option.is_cancelled(state) for option in options):
+            continue
+
+        for option in options:
+            if (part := option.reserved_part()) is not None:
+                yield part
+            yield from dropped_parts(state, option.next_steps(), sends_callbacks=sends_callbacks)
 
 
 def has_cancelled_step(then: Sequence[FollowUp], selected: Sequence[FollowUp]) -> bool:

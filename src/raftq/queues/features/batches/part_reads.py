@@ -16,7 +16,12 @@ from raftq.queues.features import message_options, partition_routing
 from raftq.queues.features.batches import cancellations, parts_ahead, queues_with_parts
 from raftq.queues.features.batches.batches import PARTS, Batches, PartsRecord, decode_parts
 from raftq.queues.features.batches.commands import InBatch
-from raftq.queues.features.batches.follow_ups import SendCondition, has_failure_message, is_sent_on_failure
+from raftq.queues.features.batches.follow_ups import (
+    SendCondition,
+    dropped_parts,
+    has_failure_message,
+    is_sent_on_failure,
+)
 from raftq.queues.features.message_options import EnqueueWithOptions, FollowUp
 from raftq.queues.features.partitions import Partitions
 from raftq.queues.features.results import Results, queues_in
@@ -192,7 +197,7 @@ class PartReads(Reads):
         if name and not parts.dead:  # an undo also skips the parts of a batch that has failed
             lost = parts.live_count
         if not batch.key:
-            for later in self._dropped_parts(batch.then, "succeeded", sends_callbacks=is_failure):
+            for later, _ in dropped_parts(self._state, batch.then, sends_callbacks=is_failure):
                 ended = self._end_parts(effects, later, 1)
                 lost += 0 if later in batches.cancelled else ended
 
@@ -214,23 +219,9 @@ class PartReads(Reads):
             effects.ended_parts[number] += ended
             if batch is not None and batch.closed and effects.ended_parts[number] == batch.left:
                 effects.finished_batches += 1
-                dropped = self._dropped_parts(batch.then, batches.default_when(batch), sends_callbacks=True)
-                pending += [(outer, 1) for outer in dropped]
+                dropped = dropped_parts(self._state, batch.then, batches.default_when(batch))
+                pending += [(outer, 1) for outer, _ in dropped]
         return count
-
-    def _dropped_parts(self, then: Sequence[FollowUp], default: When, *, sends_callbacks: bool) -> Iterator[int]:
-        """Yield a batch number for each part among these stored follow-ups, at any depth, that is never sent."""
-        for follow_up in then:
-            options = [message_options.decode(raw) for raw in follow_up.options]
-            when = next((option.when for option in options if isinstance(option, SendCondition)), default)
-            is_due = sends_callbacks and when != "succeeded"
-            if is_due and not any(option.is_cancelled(self._state) for option in options):
-                continue
-
-            for option in options:
-                if isinstance(option, InBatch):
-                    yield from option.part[:1] if option.part else ()
-                    yield from self._dropped_parts(option.then, "succeeded", sends_callbacks=sends_callbacks)
 
     def _count_error_callbacks(self, then: Sequence[FollowUp]) -> int:
         """Return how many of these stored follow-ups, at any depth, `follow_ups.select` would send after a failure."""
