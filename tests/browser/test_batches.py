@@ -130,3 +130,19 @@ def test_the_search_leads_from_the_name_of_a_batch_to_its_page(page: Any, url: s
     page.get_by_label("Find", exact=True).fill("census-9")
     page.get_by_role("link", name="census-9 batch").click()
     page.get_by_role("heading", name="census-9").wait_for()
+
+
+def test_a_batch_that_a_failure_has_cancelled_leads_to_that_part(page: Any, url: str, client: Client) -> None:
+    with client.batch("payroll", dead="cancel") as payroll:
+        client.enqueue("wages", [NewMessage(body=number, batch=payroll) for number in range(3)])
+    [message] = client.lease("wages")
+    client.reject("wages", [message.receipt], reason="the account is <b>closed</b>")
+    payroll.wait(30)
+
+    page.goto(f"{url}/#/batches?prefix=payroll")
+    page.get_by_role("cell", name="cancelled by a failed part").wait_for()
+    page.get_by_role("link", name="payroll").click()
+    page.get_by_text("rejected: the account is <b>closed</b>").wait_for()
+    page.get_by_role("link", name=message.id).click()
+    page.get_by_role("link", name="wages.dead").first.wait_for()
+    client.purge_queue("wages.dead")

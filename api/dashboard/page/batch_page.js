@@ -41,6 +41,13 @@ const partsSection = (batch, pending) => {
   ];
 };
 
+/** The node leaves out what the token may not learn about the part's queue. */
+const failedPartFacts = ({ queue, id, reason }) => {
+  if (queue === null) return fact("failed part", h("span", { class: "quiet" }, "in a queue that you have no access to"));
+  if (reason === null) return [fact("failed part", [id, " in ", queueLink(queue)]), fact("reason", h("span", { class: "quiet" }, `needs read on ${queue}`))];
+  return [fact("failed part", [h("a", { href: urlOf("messages", id) }, id), " in ", queueLink(queue)]), fact("reason", reason)];
+};
+
 export const batchPage = (name) => {
   const causes = causeList({ onQueuePage: true });
   let pending = null;
@@ -56,7 +63,8 @@ export const batchPage = (name) => {
       fact("created", time(batch.created_at_ms)),
       batch.ended_at_ms && fact("ended", time(batch.ended_at_ms)),
     ];
-    return [cancelButton(batch, () => details.load()), h("dl", { class: "facts" }, facts), h("section", {}, progressBar(batch)), isWaiting(batch) && partsSection(batch, pending)];
+    const failure = batch.failed_part && h("dl", { class: "facts" }, failedPartFacts(batch.failed_part));
+    return [cancelButton(batch, () => details.load()), h("dl", { class: "facts" }, facts), failure, h("section", {}, progressBar(batch)), isWaiting(batch) && partsSection(batch, pending)];
   }, POLL_MS);
   return {
     title: name,

@@ -18,7 +18,7 @@ const stoppingHold = (part) => part.holds.find((hold) => hold.type in STOPPING_H
 
 export const isWaiting = (batch) => batch.left > 0 && !batch.ended_at_ms;
 
-/** `cancelled_by` is "" if the node required no token, and null if the batch was not cancelled. */
+/** `cancelled_by` is "" after a failure or if the node required no token, and null if the batch was not cancelled. */
 export const isCancelled = (batch) => typeof batch.cancelled_by === "string";
 
 /** Return the first parts that the batch waits for, or null if the node is busy. */
@@ -58,8 +58,10 @@ export const causesOfParts = (pending) => (currentCauses() ?? []).filter((cause)
 
 /** Return `{text, level}`: the state of the batch in words, and `stuck` or `look` if it needs a person. */
 export const batchStatus = (batch, pending) => {
-  if (isCancelled(batch)) return { text: isWaiting(batch) ? `cancelled, waits for ${pluralize(batch.left, "part")}` : "cancelled" };
-  if (batch.state === "failed") return { text: `failed: not closed in time${isWaiting(batch) ? `, waits for ${pluralize(batch.left, "part")}` : ""}`, level: "look" };
+  const waits = isWaiting(batch) ? `, waits for ${pluralize(batch.left, "part")}` : "";
+  if (batch.failed_part) return { text: `cancelled by a failed part${waits}`, level: "look" };
+  if (isCancelled(batch)) return { text: `cancelled${waits}` };
+  if (batch.state === "failed") return { text: `failed: not closed in time${waits}`, level: "look" };
   if (batch.state === "open") return { text: batch.fails_at_ms ? `open, fails in ${duration((batch.fails_at_ms - Date.now()) / 1000)}` : "open" };
   if (!isWaiting(batch)) {
     const missing = ["lost", "cancelled"].filter((kind) => batch[kind]).map((kind) => `${pluralize(batch[kind], "part")} ${kind}`);
