@@ -13,6 +13,8 @@ unknown outcome is in the other tables like a successful one, but without the va
 | scheduled | a body that a schedule, a batch or a chain enqueues |
 | follower | a message in `then` of the message `step` |
 | tick | a leased message of a schedule, with its tick number |
+| dead_letter | a leased dead letter, with the id that it had in its queue |
+| batch_failure | a leased error callback of a batch, with the id of the failed part that it names |
 | sample | the state that one node reported at one time |
 | limited | a queue with a limit of leased messages per group |
 """
@@ -43,6 +45,8 @@ CREATE TABLE settled (op INTEGER, verb TEXT, queue TEXT, receipt TEXT, status TE
 CREATE TABLE scheduled (queue TEXT, key TEXT);
 CREATE TABLE follower (step TEXT, queue TEXT, key TEXT, sent_when TEXT);
 CREATE TABLE tick (op INTEGER, numbered INTEGER, schedule TEXT, number INTEGER);
+CREATE TABLE dead_letter (queue TEXT, key TEXT, first_id TEXT);
+CREATE TABLE batch_failure (batch TEXT, failed_id TEXT);
 CREATE TABLE sample (at REAL, node TEXT, up INTEGER, role TEXT, leader TEXT, term INTEGER, commit_index INTEGER,
   applied_index INTEGER, rss_bytes INTEGER, descriptors INTEGER, disk_bytes INTEGER);
 CREATE TABLE limited (queue TEXT, per_group INTEGER);
@@ -68,9 +72,12 @@ _SET_FIRST_ATTEMPT: Final = """UPDATE op SET first = (SELECT min(began) FROM op 
   WHERE same.request = op.request AND same.kind = op.kind AND same.queue = op.queue) WHERE request IS NOT NULL"""
 #: Query for the queues that lease only one message of a group at a time.
 ONE_PER_GROUP_QUEUES: Final = "SELECT queue FROM limited WHERE per_group = 1"
+#: Query for the batches that their first failed part cancels.
+FAIL_FAST_BATCHES: Final = """SELECT json_extract(given, '$.batch') FROM op WHERE kind = 'create_batch'
+AND json_extract(given, '$.dead') = 'cancel'"""
 #: Query for the batches that may have been cancelled.
-CANCELLED_BATCHES: Final = """SELECT json_extract(given, '$.batch') FROM op WHERE kind = 'cancel_batch'
-AND (outcome = 'unknown' OR json_extract(got, '$.cancelled_by') IS NOT NULL)"""
+CANCELLED_BATCHES: Final = f"""SELECT json_extract(given, '$.batch') FROM op WHERE kind = 'cancel_batch'
+AND (outcome = 'unknown' OR json_extract(got, '$.cancelled_by') IS NOT NULL) UNION {FAIL_FAST_BATCHES}"""
 #: SQL fragment to append to a lease's duration in seconds. It shortens the duration by 2 % and 50 ms, because the
 #: cluster measures leases with its own clock, which differs slightly from the clock of the recorded history.
 LEASE_CLOCK_MARGIN: Final = "* 0.98 - 0.05"
@@ -278,7 +285,12 @@ class _Loader:
             lease = message["receipt"], message["fence"], message["deliveries"], message.get("group")
             where = op, queue, home, message["key"], *_parse_message_id(message["id"]), place
             self.rows["leased"].append((*where, *lease, bool(dead), seconds))
+            if dead:
+                self.rows["dead_letter"].append((home, message["key"], dead.get("id")))
+
             attributes = message.get("attributes", {})
+            if "batch" in attributes and "batch_failure" in attributes:
+                self.rows["batch_failure"].append((attributes["batch"], attributes["batch_failure"].split()[1]))
             if "tick" in attributes:
                 self.rows["tick"].append(
                     (op, _parse_message_id(message["id"])[2], attributes["schedule"], attributes["tick"])

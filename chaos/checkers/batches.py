@@ -10,7 +10,7 @@ from typing import Final
 from raftq.chaos.checkers.total_queue import LEASE_SECONDS, work
 from raftq.chaos.checkers.verdict import Findings, Verdict
 from raftq.chaos.checkers.workload import Op, Sleep, Steps, Workload, unique_keys
-from raftq.chaos.history_db import CANCELLED_BATCHES, HistoryDb
+from raftq.chaos.history_db import CANCELLED_BATCHES, FAIL_FAST_BATCHES, HistoryDb
 
 _PARTS: Final = "parts"
 _AFTER: Final = "after"
@@ -51,9 +51,10 @@ batches AS (
   SELECT batch, home, key, count(DISTINCT numbered) AS came, min(ended) AS seen
   FROM created LEFT JOIN leased USING (home, key) LEFT JOIN op ON op.id = leased.op GROUP BY batch)
 """
-_ARRIVALS: Final = (
-    f"{_BATCHES} SELECT home, key, came, coalesce(closed.outcome, 'never') FROM batches LEFT JOIN closed USING (batch)"
-)
+#: A failure may have closed a batch that fails fast.
+_ARRIVALS: Final = f"""{_BATCHES}
+SELECT home, key, came, coalesce(closed.outcome, iif(batch IN ({FAIL_FAST_BATCHES}), 'unknown', 'never'))
+FROM batches LEFT JOIN closed USING (batch)"""
 #: Query for the jobs of a batch that were certainly not acked yet when a client received the batch's completion
 #: message.
 _EARLY: Final = f"""{_BATCHES}

@@ -348,6 +348,45 @@ def test_a_cancelled_batch_ends_once_and_without_success(tmp_path: Path) -> None
     assert cancelled(tmp_path, "after", "failed", is_part_left=True) == violated
 
 
+def failed_fast(tmp_path: Path, *came: str, end_of_part: str = "dead", names: str = "1-0-1") -> str | None:
+    """Return the verdict if these messages follow a batch of one part, and its error callback names that id."""
+    model = model_at_work(random.Random(1))
+    callbacks = {when: f"{when}-b" for when in ("default", "succeeded", "failed")}
+    tell(model, "create_batch", {"batch": "b", "dead": "cancel", "key": "after", "callbacks": callbacks}, {})
+    put(model, {"key": "part", "batch": "b"})
+    tell(model, "close_batch", {"batch": "b"}, {})
+
+    receipts = lease(model)
+    if end_of_part == "dead":
+        model.lines[-1].got["messages"][0]["dead_letter"] = {"queue": "own", "id": "1-0-1"}
+    if end_of_part == "rejected and gone":
+        tell(model, "reject", {"receipts": receipts}, {"results": [{"receipt": receipts[0], "status": "done"}]})
+    elif end_of_part != "left":
+        ack(model, receipts)
+
+    for when in came:
+        put(model, {"key": callbacks[when]})
+        receipts = lease(model)
+        if when == "failed":
+            model.lines[-1].got["messages"][0]["attributes"] = {"batch": "b", "batch_failure": f"own {names} rejected"}
+        ack(model, receipts)
+    model.now += 0.1
+    return not_valid(judged(tmp_path, end(model))).get("fail-fast-batches")
+
+
+def test_a_failed_part_leads_to_one_error_callback_that_names_its_dead_letter(tmp_path: Path) -> None:
+    assert failed_fast(tmp_path, "failed") is None
+    assert failed_fast(tmp_path, "default", "succeeded", end_of_part="acked") is None
+
+    for came in [], ["failed", "failed"], ["failed", "default"], ["succeeded"]:
+        assert failed_fast(tmp_path, *came) == "violated"
+    assert failed_fast(tmp_path, "failed", names="1-0-2") == "violated"
+    assert failed_fast(tmp_path, "failed", end_of_part="rejected and gone") == "violated"
+    assert failed_fast(tmp_path, "failed", end_of_part="acked") == "violated"
+    assert failed_fast(tmp_path, "succeeded", end_of_part="acked") == "violated"
+    assert failed_fast(tmp_path, "default", "succeeded", end_of_part="left") == "violated"
+
+
 def chained(tmp_path: Path, *came: str, is_acked: bool = True) -> str | None:
     """Return the verdict if these messages follow a step. One that is not acked has a dead letter that is acked."""
     model = model_at_work(random.Random(1))

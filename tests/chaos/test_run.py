@@ -67,7 +67,16 @@ async def test_every_message_is_accounted_for_while_leaders_are_killed(tmp_path:
     assert all(counts["jobs"] == {"ready": 0, "leased": 0, "delayed": 0} for counts in last.replicas.values())
 
 
-@pytest.mark.parametrize("workload", ["dead-letters", "rejects", "files", "cancelled-batches"])
+@pytest.mark.parametrize(
+    "workload",
+    [
+        "dead-letters",
+        "rejects",
+        "files",
+        "cancelled-batches",
+        pytest.param("fail-fast-batches", marks=pytest.mark.extended),
+    ],
+)
 async def test_nothing_is_lost_or_doubled_while_leaders_are_killed(tmp_path: Path, workload: str) -> None:
     plan = msgspec.structs.replace(planned(workload, "kill:leader"), messages=1_000)
     judgement = check(await run(plan, tmp_path, print))
