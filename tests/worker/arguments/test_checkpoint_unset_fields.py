@@ -1,9 +1,11 @@
 """A partial update that passes through a checkpoint erases nothing, and keeps all its values."""
 
+from itertools import count
+
 import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
-from pydantic import BaseModel, model_validator
+from pydantic import BaseModel, Field, PrivateAttr, model_validator
 
 from raftq.worker.arguments.checkpoint_results import ResultType
 
@@ -52,7 +54,18 @@ def test_a_reader_without_the_model_gets_all_fields():
 
 
 def test_a_member_of_a_union_keeps_its_class():
-    assert type(saved_and_restored(Wide(name="ada"), Patch | Wide)[1]) is Wide
+    restored = saved_and_restored(Wide(name="ada"), Patch | Wide)[1]
+    assert (type(restored), restored.model_fields_set) == (Wide, {"name"})
+
+
+class Stamped(BaseModel):
+    email: str | None = None
+    stamp: int = Field(default_factory=count().__next__)
+    _loaded: int = PrivateAttr(default_factory=count().__next__)
+
+
+def test_a_dict_that_becomes_a_model_saves_its_factorys_value_but_no_unset_field():
+    assert saved_and_restored({}, Stamped)[0].keys() == {"stamp"}
 
 
 def test_a_field_stays_if_a_validator_would_fill_it():

@@ -17,7 +17,7 @@ import msgspec
 
 from raftq.client.consuming.progress_record import NO_RESULT
 from raftq.client.encoding.body_encoding import encode_limited
-from raftq.client.values.changes import first_change
+from raftq.client.values.changes import changes
 from raftq.client.values.check import check_conversion, check_intact
 from raftq.client.values.guards import OnlyRefusals, ValueWouldChange
 from raftq.client.values.hand_over import limit_text
@@ -44,18 +44,25 @@ class ResultType:
 
     def encode(self, result: Any, bytes_max: int) -> bytes:
         """Return the result as msgpack. Raises TypeError or ValueError if it would not come back intact."""
-        data = self._encode_all_fields(result, bytes_max)
-        may_have_unset_fields = self._kind is not Any and _NONE in data
-        return self._without_unset_fields(result, data) if may_have_unset_fields else data
+        return self._without_unset_fields(result, self._encode_all_fields(result, bytes_max), bytes_max)
 
-    def _without_unset_fields(self, result: Any, data: bytes) -> bytes:
+    def _without_unset_fields(self, result: Any, data: bytes, bytes_max: int) -> bytes:
         """Leave out those that are None. Other defaults are saved, since a later attempt may run in a new release."""
-        with suppress(Exception):  # a union or a validator may need the unset fields
+        if self._kind is Any or _NONE not in data:
+            return data
+
+        with suppress(Exception):  # a validator may need the unset fields
             plain = msgspec.msgpack.decode(data)
+            if _is_tagged(plain):
+                plain = plain["value"]
             sparse = without_unset(result, plain, only_null=True)
-            smaller = msgspec.msgpack.encode(sparse)
-            if sparse != plain and first_change(self.decode(data), self.decode(smaller), "") is None:
-                return smaller
+            if sparse == plain:
+                return data
+
+            for form in sparse, {_TYPE_KEY: type(result).__name__, "value": sparse}:
+                shorter = _encode(form, bytes_max)
+                if all(change.is_private for change in changes(self.decode(data), self.decode(shorter))):
+                    return shorter
         return data
 
     def _encode_all_fields(self, result: Any, bytes_max: int, *, may_convert: bool = True) -> bytes:
@@ -82,7 +89,9 @@ class ResultType:
         if path is not None:
             return self._encode_with_class(result, path, bytes_max)
         if may_convert and self._reads_differ(data):
-            return self._encode_all_fields(self.decode(data), bytes_max, may_convert=False)
+            converted = self.decode(data)
+            data = self._encode_all_fields(converted, bytes_max, may_convert=False)
+            return self._without_unset_fields(converted, data, bytes_max)
         return data
 
     def _refuse_reset_field(self, result: Any, decoded: Any) -> None:
@@ -108,7 +117,7 @@ class ResultType:
     def decode(self, data: bytes) -> Any:
         """Raises ValueError or msgspec.ValidationError if the saved result does not fit the annotation."""
         value = msgspec.msgpack.decode(data)
-        if self._kind is Any or not isinstance(value, dict) or value.keys() != {_TYPE_KEY, "value"}:
+        if self._kind is Any or not _is_tagged(value):
             return self._read(value)
         if (member := self._member(value[_TYPE_KEY])) is None:
             raise ValueError(f"it has the type {value[_TYPE_KEY]}")
@@ -140,6 +149,10 @@ def changed_type(returned: Any, received: Any) -> str | None:
         elif isinstance(before, dict | list | tuple):
             pending += zip(before, after, strict=False)
     return None
+
+
+def _is_tagged(plain: Any) -> bool:
+    return isinstance(plain, dict) and plain.keys() == {_TYPE_KEY, "value"}
 
 
 def _json_without_paths(value: Any) -> Any:
