@@ -37,6 +37,7 @@ def checked(file: Path, content: bytes, form: LineFormat | None = None) -> None:
         ("in.jsonl", b"\n\n{'a': 1}\n", "line 3 of .* is not JSON"),
         ("in.jsonl", b'{"a": "h\xe9"}\n', "line 1 of .* is not UTF-8"),
         ("in.jsonl", b'{"a": 1}\r{"a": 2}\r', "end in .r, so they become one message"),
+        ("in", b"a\rb\r", r"tr '\\r' '\\n' < .*, or add --as-is"),
         ("in.ndjson", b'{"a": 1} {"a": 2}\n', "more follows after the end. .* use jq -c [.] "),
         ("in.json", b'[\n  {"a": 1}\n]\n', "incomplete.* use jq -c '.\\[\\]' "),
         ("in.JSON", b'{\n  "a": 1\n}\n', "incomplete.* use jq -c [.] "),
@@ -56,9 +57,9 @@ def test_a_file_with_lines_that_workers_would_misread_is_refused(
 @pytest.mark.parametrize(
     ("name", "content", "told"),
     [
-        ("in", "h\u00e9\n".encode("utf-8-sig"), "begins with a byte-order mark"),
-        ("in", b"a\r\nb\r\n", "the \\r becomes part of each message"),
-        ("in", b"a\rb\r", "tr '\\r' '\\n' < "),
+        ("in", "h\u00e9\n".encode("utf-8-sig"), None),
+        ("in", b"a\r\nb\r\n", None),
+        ("in", b"\x00\x00\x01\r\x02", None),
         ("in.csv", b"name\nM\xfcller\n", "is not UTF-8"),
         ("in", b'{"body": 1}\n', "add --json-lines"),
         ("in.json", b'[{"a": 1}, {"a": 2}]\n', "has one list"),

@@ -153,11 +153,11 @@ async def test_a_number_and_a_text_of_several_lines(raftq: Raftq) -> None:
 
 @pytest.mark.slow
 async def test_a_warning_comes_before_the_first_line_is_sent(raftq: Raftq) -> None:
-    (raftq.folder / "in").write_bytes(b"a\rb\r")
+    (raftq.folder / "in").write_bytes(b"M\xfcller\n")
     raftq.node.replica.gate = asyncio.Event()
     process = await raftq.start("write", "jobs", "in")
     assert process.stderr is not None
-    while b"they become one message" not in await process.stderr.readline():
+    while b"is not UTF-8" not in await process.stderr.readline():
         pass
     assert raftq.node.replica.applied == []
     raftq.node.replica.gate.set()
@@ -288,3 +288,40 @@ async def test_plain_lines_are_the_jobs_of_their_messages_and_continue_a_chain(r
     async with AsyncClient(raftq.node.url) as client:
         await client.enqueue("jobs", [NewMessage(body=1, then=NextMessage(queue="jobs", body=2))])
     assert (await raftq("read", "jobs", "out", "--until-empty", "0")).out == "out has 2 lines of jobs\n"
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "options", "expected"),
+    [
+        ("in", b"\xef\xbb\xbfada\r\n\r\neve\r\r\nend\r", [], [b"ada", b"", b"eve\r", b"end"]),
+        ("in", b"x" * 70_000 + b"\nada\r\n", [], [b"x" * 70_000, b"ada"]),
+        ("in.jsonl", b"1\r\n2\r\n", [], [b"1", b"2"]),
+        ("in", b"\xef\xbb\xbfada\r\n", ["--as-is"], [b"\xef\xbb\xbfada\r"]),
+        ("in", b"\x00\x00\x01\r\n", [], [b"\x00\x00\x01\r"]),
+    ],
+    ids=["windows", "late carriage return", "json", "as is", "binary"],
+)
+async def test_workers_get_the_lines_of_an_editor_and_a_copy_is_exact(raftq, name, content, options, expected):
+    (raftq.folder / name).write_bytes(content)
+    ended = await raftq("write", "jobs", name, *options)
+    assert (ended.code, ended.error) == (0, "")
+    async with AsyncClient(raftq.node.url) as client:
+        assert [message.body for message in (await client.peek("jobs")).messages] == expected
+
+    await raftq("read", "jobs", "out", "--until-empty", "0")
+    assert (raftq.folder / "out").read_bytes() == content
+
+
+async def test_a_grown_file_is_refused_until_repeated_decides(raftq):
+    log = raftq.folder / "log"
+    log.write_text("a\nb\n")
+    await raftq("write", "jobs", "log")
+    log.write_text("a\nb\nc\nd\n")
+
+    refused = await raftq("write", "jobs", "log")
+    assert (refused.code, "add --repeated skip" in refused.error) == (Exit.FILE_REFUSED, True)
+    assert (await raftq("write", "jobs", "log", "--repeated", "skip", "--again")).code == Exit.USAGE
+
+    skipping = "write", "jobs", "log", "--repeated", "skip"
+    assert await raftq(*skipping) == (0, "wrote 2 new lines of log into jobs, and skipped 2\n", "")
+    assert "log is already in jobs, 4 lines" in (await raftq(*skipping))[1]

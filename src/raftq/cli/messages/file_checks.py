@@ -21,6 +21,7 @@ from raftq.api.http.responses import JSON
 from raftq.api.interfaces import Limits as NodeLimits
 from raftq.api.routes.messages import message_content
 from raftq.client.errors import FileRefused
+from raftq.client.files.file_to_queue import TABLE_SUFFIXES
 from raftq.client.files.line_format import LineFormat, json_message
 from raftq.client.files.source_file import Chunk, Limits, LongLine, SourceFile
 
@@ -32,7 +33,6 @@ _HEAD_BYTES = 64 * 1024
 #: Magic bytes of gzip, zip (also .xlsx), zstd, xz, bzip2 and old Excel files.
 _BINARY_SIGNATURES = (b"\x1f\x8b", b"PK\x03\x04", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh91AY", b"\xd0\xcf\x11\xe0")
 _JSON_SUFFIXES = (".json", ".jsonl", ".ndjson")
-_CSV_SUFFIXES = (".csv", ".tsv")
 _DELIMITERS = ",;\t|"
 #: A longer line cannot be a message: a request is at most 32 MiB, which is 43 MiB in base64.
 _MESSAGE_BYTES_MAX = 48 * 1024 * 1024
@@ -49,25 +49,33 @@ def format_from_suffix(file: Path) -> LineFormat:
     return "json" if file.suffix.lower() in _JSON_SUFFIXES else "bytes"
 
 
+def is_text(file: Path) -> bool:
+    """Return False if the file's start is binary, so that a `\\r` may be data."""
+    with suppress(OSError, FileRefused), closing(SourceFile(file)) as source:
+        return not _is_binary(source.read(0, _HEAD_BYTES))
+    return True
+
+
+def _is_binary(start: bytes) -> bool:
+    return b"\0" in start
+
+
 def check(source: SourceFile, form: LineFormat) -> Iterator[None]:
     """Check the whole file, and yield after each chunk. Raises FileRefused."""
-    with source.path.open("rb") as opened:
-        start = opened.read(_HEAD_BYTES)
-    if reason := _unreadable_reason(source.path, start):
+    start = source.read(0, _HEAD_BYTES)
+    if reason := _unreadable_reason(source.path, start) or _carriage_return_reason(source.path, start, form):
         raise FileRefused(reason)
     text = start.removeprefix(codecs.BOM_UTF8)
     if form != "messages" and _is_message(text.partition(b"\n")[0]):
         line = f"the lines of {source.path} look like messages that raftq read --json-lines wrote"
         _log.warning("%s: to write them with their attributes and groups, add --json-lines", line)
     if form != "bytes":
-        if reason := _carriage_return_warning(source.path, start):
-            raise FileRefused(reason)
         yield from _check_json(source, text, form)
         return
-    if source.path.suffix.lower() in _CSV_SUFFIXES:
+    if source.path.suffix.lower() in TABLE_SUFFIXES:
         yield from _check_csv(source, start)
-    if warning := _encoding_warning(source.path, start) or _carriage_return_warning(source.path, start):
-        _log.warning(warning)
+    if not _is_utf8(start):
+        _log.warning("%s is not UTF-8, so workers get bytes and no text: if it is text, save it as UTF-8", source.path)
 
 
 def count_blank_lines(file: Path) -> int:
@@ -106,25 +114,14 @@ def _detect_utf16(start: bytes) -> str | None:
     return encoding if is_text else None
 
 
-def _encoding_warning(file: Path, start: bytes) -> str | None:
-    """Return a warning if a byte-order mark, another encoding or CRLF would make the messages differ from the visible
-    text.
-    """
-    if start.startswith(codecs.BOM_UTF8):
-        return f"{file} begins with a byte-order mark, which becomes part of the first message"
-    if not _is_utf8(start):
-        return f"{file} is not UTF-8, so workers get bytes and no text: if it is text, save it as UTF-8"
-    if start.partition(b"\n")[0].endswith(b"\r") and b"\n" in start:
-        return f"the lines of {file} end in \\r\\n, and the \\r becomes part of each message"
-    return None
-
-
-def _carriage_return_warning(file: Path, start: bytes) -> str | None:
-    """Return a warning if the lines end in a bare CR (classic Mac OS), so that the file would become one message."""
-    if b"\n" in start or b"\r" not in start.rstrip(b"\r"):
+def _carriage_return_reason(file: Path, start: bytes, form: LineFormat) -> str | None:
+    """Return an error message if the lines end in a bare CR (classic Mac OS), so that they would become one message."""
+    if b"\n" in start or b"\r" not in start.rstrip(b"\r") or _is_binary(start):
         return None
+
     convert = f"tr '\\r' '\\n' < {shlex.quote(str(file))}"
-    return f"the lines of {file} end in \\r, so they become one message: convert them with {convert}"
+    other_way = "" if form == "messages" else f", {_AS_IS_HINT}"
+    return f"the lines of {file} end in \\r, so they become one message: convert them with {convert}{other_way}"
 
 
 def _is_utf8(start: bytes) -> bool:
@@ -184,7 +181,7 @@ def _lines_to_check(source: SourceFile, chunk: Chunk | LongLine, number: int, fo
     if isinstance(chunk, Chunk):
         return chunk.lines
     location = f"line {number} of {source.path} has {chunk.line_bytes:,} bytes"
-    if form == "json":
+    if form == "json" and source.as_text(chunk).line_bytes > Limits().line_bytes:
         _log.warning("%s: raftq read puts it together again, but other workers get an empty message", location)
         return [b"null"]
     if chunk.line_bytes > _MESSAGE_BYTES_MAX:

@@ -22,7 +22,7 @@ from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.messages import file_checks
 from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound
-from raftq.client.files.file_to_queue import FileWriter, WriteResult
+from raftq.client.files.file_to_queue import FileWriter, Repeated, WriteResult
 from raftq.client.files.queue_to_file import LINES_MAX, FileReader, ReadState
 from raftq.client.files.source_file import Limits
 from raftq.common import disk_errors
@@ -64,28 +64,45 @@ def _refuse_stream(_context: click.Context, _parameter: click.Parameter, file: P
 @_file_options
 @click.option("--again", is_flag=True, help="Start from the first line, even if lines were already written.")
 @click.option(
+    "--repeated",
+    type=click.Choice(["skip", "send"]),
+    help="If a changed file begins with all lines of the last run: skip them, as for a log, or send them, as for a "
+    "regular export.  [refuse]",
+)
+@click.option(
     "--json-lines",
     is_flag=True,
     help="Each line is a message with its attributes, as `raftq read --json-lines` writes it.",
 )
 @click.option(
-    "--as-is", is_flag=True, help="Send the bytes of each line without checking them, even if they are not text."
+    "--as-is",
+    is_flag=True,
+    help="Send the bytes of each line without checking them, including a byte-order mark and the CR of a CRLF.",
 )
-def write(queue: str, file: Path, again: bool, json_lines: bool, as_is: bool, batch: int, timeout: float) -> None:
+def write(
+    queue: str, file: Path, again: bool, repeated: Repeated, json_lines: bool, as_is: bool, batch: int, timeout: float
+) -> None:
     """Write a file into a queue, one message per line.
 
     Each line is enqueued exactly once, in the order of the file. If the command is killed, run it again: it resumes
     where it stopped, using the progress file FILE.raftq-write-QUEUE. A file that has been sent completely is not sent
-    again, unless you pass --again or it has a new modification time. Resume an interrupted --again without that option.
+    again, unless you pass --again. Resume an interrupted --again without that option.
+
+    If the file has changed, but begins with all lines of the last run, the command refuses, and --repeated decides.
     """
 
     _check_source(queue, file)
     if json_lines and as_is:
         raise click.UsageError("--json-lines and --as-is exclude each other: leave one out")
+    if again and repeated == "skip":
+        raise click.UsageError("--again sends every line, and --repeated skip only the new ones: leave one out")
+
     form = "bytes" if as_is else file_checks.format_from_suffix(file)
     if json_lines:
         form = "messages"
-    options: dict[str, Any] = {} if as_is else {"check": partial(file_checks.check, form=form)}
+    options: dict[str, Any] = {"repeated": repeated}
+    if not as_is:
+        options |= {"check": partial(file_checks.check, form=form), "is_text": file_checks.is_text(file)}
 
     async def move(client: AsyncClient) -> WriteResult:
         with progress_bar(f"{file} -> {queue}", _size(file)) as show:
@@ -115,7 +132,10 @@ def write(queue: str, file: Path, again: bool, json_lines: bool, as_is: bool, ba
         print_json(written)
     elif written.already:
         where = f"was written into {queue} earlier" if written.queue_replaced else f"is already in {queue}"
-        echo(f"{file} {where}, {written.lines:,} lines: to write it once more, add --again")
+        change = "use --again instead of --repeated skip" if repeated == "skip" else "add --again"
+        echo(f"{file} {where}, {written.skipped_lines + written.lines:,} lines: to write it once more, {change}")
+    elif written.finished and written.skipped_lines:
+        echo(f"wrote {written.lines:,} new lines of {file} into {queue}, and skipped {written.skipped_lines:,}")
     elif written.finished:
         blank = file_checks.count_blank_lines(file) if form == "bytes" and not as_is else 0
         note = f", {blank:,} of them blank" if blank else ""

@@ -22,15 +22,20 @@ What happens if the process is killed at each step of `FileWriter.run`:
 To keep the order, one chunk is in flight at a time, while the next one is read. Nodes forget a request id after
 REPLY_CACHE_SECONDS. An older sidecar is refused, since nobody can tell whether its last chunk arrived. A response
 does not say whether it comes from the cache, so only a chunk that no earlier process can have sent renews that age.
+
+The sidecar of a finished run has the size and the digest of its file. A changed file that begins with those bytes may
+be a log that has grown, or a new export with the same lines. Only the user knows which, so `repeated` decides.
 """
 
 import asyncio
+import codecs
 import contextlib
 import hashlib
 import re
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Literal
 
 import msgspec
 
@@ -45,6 +50,7 @@ from raftq.client.files.line_format import (
     messages,
     pointer_message,
     side_queue,
+    text_messages,
 )
 from raftq.client.files.queue_identity import has_another_number
 from raftq.client.files.sidecar import REPLY_CACHE_SECONDS, RESUME_SECONDS_MAX, Sidecar
@@ -59,6 +65,12 @@ SAVE_BATCHES = 50
 _UNLIMITED_BATCHES = 10_000
 #: By how much this machine's clock may be behind the time of a recovery point.
 _CLOCK_MARGIN_SECONDS = 3600
+#: A longer first line of a table is not taken for its header.
+_HEADER_BYTES_MAX = 1024 * 1024
+TABLE_SUFFIXES = (".csv", ".tsv")
+
+#: What to do with the lines of the last run, if a changed file begins with all of them. None refuses the file.
+Repeated = Literal["skip", "send"] | None
 
 
 class WriteState(msgspec.Struct, kw_only=True):
@@ -71,12 +83,15 @@ class WriteState(msgspec.Struct, kw_only=True):
     file: FileIdentity
     limits: Limits
     form: LineFormat = "bytes"
+    #: Whether a `\r` at the end of a line and a byte-order mark stay out of the bodies.
+    is_text: bool = False
     #: All bytes of the file before this offset are in the queue.
     offset: int = 0
     #: Sequence number of the chunk of lines that starts at `offset`. It is part of that chunk's request id.
     batch: int = 0
-    #: Number of lines before `offset` that became messages.
+    #: Number of lines before `offset` that became messages in this run, and in the earlier runs that it continues.
     lines: int = 0
+    skipped_lines: int = 0
     #: True if the line at `offset` is too long for one message, and all of its pieces are already in the temporary
     #: queue created for them. Only the message that points to that queue remains to be sent.
     parts_sent: bool = False
@@ -107,12 +122,16 @@ class WriteResult(msgspec.Struct, frozen=True):
     finished: bool = True
     #: The queue was purged, deleted or restored since the first line, perhaps before the lines were processed.
     queue_replaced: bool = False
+    #: Number of lines at the start of the file that earlier runs had written. They are not counted in `lines`.
+    skipped_lines: int = 0
 
 
 class FileWriter:
     """Writes one file into one queue.
 
     form: the format of the file's lines.
+    is_text: move a `\\r` at the end of a line and a byte-order mark from the body into attributes.
+    repeated: see `Repeated`. With "skip", the file may also grow during a run, and after an interrupted one.
     check: validates the file before anything is sent. A generator that yields periodically, and raises FileRefused if
     the file must not be sent.
     progress: called with the number of bytes that are in the queue.
@@ -127,6 +146,8 @@ class FileWriter:
         *,
         limits: Limits | None = None,
         form: LineFormat = "bytes",
+        is_text: bool = False,
+        repeated: Repeated = None,
         check: Callable[[SourceFile], Iterator[None]] = lambda _: iter(()),
         save_seconds: float = SAVE_SECONDS,
         progress: Callable[[int], None] = lambda _: None,
@@ -138,6 +159,8 @@ class FileWriter:
         self._qualified_queue = qualified_name(client.namespace, queue)
         self._limits = limits or Limits()
         self._form = form
+        self._is_text = is_text
+        self._repeated = repeated
         self._check = check
         self._save_seconds = save_seconds
         self._progress = progress
@@ -162,14 +185,36 @@ class FileWriter:
 
         again: start from the beginning, even if the checkpoint file has a saved state.
         """
-        with contextlib.closing(SourceFile(self._path)) as self._source:
+        with contextlib.closing(SourceFile(self._path, may_grow=self._repeated == "skip")) as self._source:
             cluster = await self._client.cluster()
             with contextlib.closing(Sidecar(self.sidecar_path, WriteState)) as self._sidecar:
+                saved = self._sidecar.state
+                if saved is not None and not again and await self._has_grown_since_interruption(saved):
+                    return await self._run_on_grown_file(cluster, saved)
                 return await self._run(cluster, again)
+
+    async def _has_grown_since_interruption(self, saved: WriteState) -> bool:
+        may_have_grown = self._repeated == "skip" and not saved.finished and saved.file != self._source.identity
+        return may_have_grown and await self._begins_with_file_of(saved)
+
+    async def _run_on_grown_file(self, cluster: Cluster, saved: WriteState) -> WriteResult:
+        """Finish the interrupted run with the chunks that it has begun, and then send the new lines in another run."""
+        whole_file = self._source.identity
+        self._source.identity = saved.file
+        old_part = await self._run(cluster, again=False)
+        if not old_part.finished:
+            return old_part
+
+        self._source.identity = whole_file
+        new_part = await self._run(cluster, again=False)
+        lines = old_part.lines + new_part.lines
+        return msgspec.structs.replace(
+            new_part, lines=lines, resumed_at=old_part.resumed_at, skipped_lines=old_part.skipped_lines
+        )
 
     async def _run(self, cluster: Cluster, again: bool) -> WriteResult:
         cluster_id = cluster.cluster_id
-        self._digest = await asyncio.to_thread(self._read_digest)
+        self._digest = await asyncio.to_thread(self._read_digest, self._source.identity.size)
         if not self._digest:
             if (saved := self._sidecar.state) is None:
                 self.sidecar_path.unlink()
@@ -180,15 +225,20 @@ class FileWriter:
         is_replaced = state is not None and state.lines > 0 and await self._has_lost_lines(state)
         if state is not None and state.finished:
             # No error: scripts repeat the command for old files, whose lines were processed long before a purge.
-            return WriteResult(state.lines, state.offset, already=True, queue_replaced=is_replaced)
+            return WriteResult(
+                state.lines, state.offset, already=True, queue_replaced=is_replaced, skipped_lines=state.skipped_lines
+            )
         if state is not None and is_replaced:
             raise self._lost_lines_error(state)
         self._queue_numbers = frozenset[str]() if state is None else state.queue_numbers
         self._is_new = state is None
+        #: The finished run that a new run replaces, unless that is to be forgotten.
+        self._last_run = self._sidecar.state if self._is_new and not again else None
         if state is None:
+            offset = await self._first_offset(cluster)
             if not await self._run_check():
                 return WriteResult(0, 0, finished=False)
-            state = self._begin(cluster_id)
+            state = self._begin(cluster_id, offset)
         else:
             unsent = state.unsent_batch
             self._first_new_batch = state.batch + _UNLIMITED_BATCHES if unsent is None else unsent
@@ -202,16 +252,54 @@ class FileWriter:
             raise self._lost_lines_error(state)
         if is_finished:
             self._save(msgspec.structs.replace(state, finished=True, saved_at=time.time()))
-        return WriteResult(state.lines, resumed_at, finished=is_finished, queue_replaced=is_replaced)
+        return WriteResult(
+            state.lines, resumed_at, finished=is_finished, queue_replaced=is_replaced, skipped_lines=state.skipped_lines
+        )
+
+    async def _first_offset(self, cluster: Cluster) -> int:
+        """Return the offset at which a new run begins. Raises FileRefused if it would repeat lines unasked."""
+        last = self._last_run
+        if last is None or self._repeated == "send" or not self._is_work(last.file.size):
+            return 0
+        if not await self._begins_with_file_of(last):
+            return 0
+        if last.cluster_id != cluster.cluster_id and not self._was_recovered(last, cluster):
+            return 0
+
+        count = last.skipped_lines + last.lines
+        lines = "the line that was" if count == 1 else f"the {count:,} lines that were"
+        repetition = f"{self._path} begins with {lines} written into {self._queue} earlier"
+        offset = self._source.next_line_start(last.file.size)
+        if offset is None:
+            advice = "write the rest from another file, or add --repeated send to send all lines"
+            raise FileRefused(f"{repetition}, but the last line was incomplete then: {advice}")
+        if self._repeated is None:
+            advice = "add --repeated skip to send only new lines, or --repeated send to send all"
+            raise FileRefused(f"{repetition}: {advice}")
+        return offset
+
+    def _is_work(self, size: int) -> bool:
+        """Return False if the first `size` bytes are only what any export begins with: a mark, or a table's header."""
+        if size > _HEADER_BYTES_MAX:
+            return True
+
+        start = self._source.read(0, size).removeprefix(codecs.BOM_UTF8)
+        is_header = self._path.suffix.lower() in TABLE_SUFFIXES and b"\n" not in start.rstrip()
+        return bool(start) and (self._repeated == "skip" or not is_header)
+
+    async def _begins_with_file_of(self, run: WriteState) -> bool:
+        size = run.file.size
+        is_possible = bool(run.digest) and size <= self._source.identity.size
+        return is_possible and await asyncio.to_thread(self._read_digest, size) == run.digest
 
     def _lost_lines_error(self, state: WriteState) -> FileRefused:
         reason = f"was partly written into {self._queue} before that queue was purged, deleted or restored"
         return self._refusal(state, f"{reason}: check whether its lines were processed")
 
-    def _read_digest(self) -> str:
-        """Return "" if `stop` was called."""
+    def _read_digest(self, size: int) -> str:
+        """Return the digest of the first `size` bytes, or "" if `stop` was called."""
         digest = hashlib.sha256()
-        for block in self._source.blocks():
+        for block in self._source.blocks(size):
             if self._stopping:
                 return ""
             digest.update(block)
@@ -282,7 +370,8 @@ class FileWriter:
             if not is_checked and self._sidecar.state is None:
                 self.sidecar_path.unlink()
 
-    def _begin(self, cluster_id: str) -> WriteState:
+    def _begin(self, cluster_id: str, offset: int) -> WriteState:
+        last = self._last_run
         state = WriteState(
             queue=self._qualified_queue,
             cluster_id=cluster_id,
@@ -290,12 +379,23 @@ class FileWriter:
             file=self._source.identity,
             limits=self._limits,
             form=self._form,
+            is_text=self._is_text,
+            offset=offset,
+            skipped_lines=last.skipped_lines + last.lines if last is not None and offset else 0,
             digest=self._digest,
             saved_at=time.time(),
         )
+        self._first_new_batch = 0
         self._save(state)
         self.has_begun = True
         return state
+
+    def _abandon_run(self) -> None:
+        """Forget a run that has enqueued nothing, so that the next one is free to use other options or another file."""
+        if self._last_run is None:
+            self.sidecar_path.unlink()
+        else:
+            self._sidecar.save(self._last_run)
 
     async def _send_all(self, state: WriteState) -> tuple[WriteState, bool]:
         """Return the saved state, and whether all lines are sent."""
@@ -310,9 +410,7 @@ class FileWriter:
                 lines, after = await asyncio.gather(self._send(state, chunk), read_next)
             except Exception as error:
                 if isinstance(error, NotApplied) and self._is_new and not state.batch and isinstance(chunk, Chunk):
-                    # Nothing was enqueued, so delete the checkpoint file. The next run is then free to use other chunk
-                    # size limits.
-                    self.sidecar_path.unlink()
+                    self._abandon_run()
                 elif isinstance(error, RaftqError):
                     # The saved state of the same chunk may have `parts_sent`.
                     self._save(state if self._saved.batch < state.batch else self._saved, batches_ahead=1)
@@ -373,12 +471,26 @@ class FileWriter:
         if state.form == "messages":
             lines = (self._source.as_chunk(chunk) if isinstance(chunk, LongLine) else chunk).lines
             return [json_message(line) for line in json_values(lines, at_start=not chunk.offset)]
+
         if isinstance(chunk, LongLine):
-            return [pointer_message(await self._send_parts(state, chunk), open_end=chunk.open_end)]
-        if state.form == "bytes":
-            return messages(chunk.lines, open_end=chunk.open_end)
-        last = json_values(chunk.lines[-1:], at_start=not chunk.offset)
-        return messages(json_values(chunk.lines, at_start=not chunk.offset), open_end=chunk.open_end and bool(last))
+            line = self._source.as_text(chunk) if state.is_text else chunk
+            if line.line_bytes > state.limits.line_bytes:
+                pointer = await self._send_parts(state, line)
+                has_mark = line.has_mark and state.form == "bytes"
+                return [pointer_message(pointer, open_end=line.open_end, has_mark=has_mark, has_cr=line.has_cr)]
+            chunk = self._source.as_chunk(chunk)  # only its `\r` or its mark exceeds the limit
+
+        lines = chunk.lines
+        at_start = not chunk.offset
+        open_end = chunk.open_end
+        if state.form == "json":
+            open_end = open_end and bool(json_values(lines[-1:], at_start=at_start))
+            lines = json_values(lines, at_start=at_start)
+            at_start = False
+
+        if state.is_text:
+            return text_messages(lines, at_start=at_start, open_end=open_end)
+        return messages(lines, open_end=open_end)
 
     async def _send_parts(self, state: WriteState, line: LongLine) -> Pointer:
         """Send a line that exceeds the body size limit in pieces, into a temporary queue of its own (the side queue).

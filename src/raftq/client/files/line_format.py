@@ -5,9 +5,11 @@ body limit is split into parts, which go into a queue of their own, the side que
 pointer with an empty body. The messages have these attributes:
 
 - `raftq_open_end`: true if the file ended without a `\\n` after this line
+- `raftq_cr`: true if a `\\r` followed the body, as in a file from Windows
+- `raftq_mark`: true if a byte-order mark preceded the body
 - `raftq_line`: on a pointer, the name of the side queue
 - `raftq_parts`: on a pointer, the number of messages in the side queue
-- `raftq_bytes`: on a pointer, the length of the line
+- `raftq_bytes`: on a pointer, the length of the line, without the `\\r` and the mark
 """
 
 import codecs
@@ -27,6 +29,8 @@ from raftq.requests import MessageFields
 LineFormat = Literal["bytes", "json", "messages"]
 
 _OPEN_END: dict[str, Attribute] = {"raftq_open_end": True}
+_CR: dict[str, Attribute] = {"raftq_cr": True}
+_MARK: dict[str, Attribute] = {"raftq_mark": True}
 _NAME_BYTES_MAX = 128
 #: Pattern of the names of side queues: temporary queues that each hold the pieces of one oversized line. A message may
 #: point only to a queue with such a name, because the reader deletes that queue after reading the line.
@@ -56,6 +60,9 @@ class OutputLine(msgspec.Struct, frozen=True):
 
     content: bytes | Pointer
     open_end: bool
+    #: The bytes before and after the content: a byte-order mark and a `\r`, if the line had them.
+    prefix: bytes = b""
+    suffix: bytes = b""
 
 
 def side_queue(queue: str, run: str, chunk: int) -> str:
@@ -69,6 +76,22 @@ def messages(lines: list[bytes], *, open_end: bool) -> list[NewMessage]:
     new_messages = [NewMessage(body=line) for line in lines]
     if open_end:
         new_messages[-1].attributes = dict(_OPEN_END)
+    return new_messages
+
+
+def text_messages(lines: list[bytes], *, at_start: bool, open_end: bool) -> list[NewMessage]:
+    """Like `messages`, with the bodies that an editor shows. `at_start`: these are the first lines of the file."""
+    new_messages = [
+        NewMessage(body=line[:-1], attributes=_CR) if line[-1:] == b"\r" else NewMessage(body=line) for line in lines
+    ]
+
+    if at_start and lines[0].startswith(codecs.BOM_UTF8):
+        first = new_messages[0]
+        first.body = first.body.removeprefix(codecs.BOM_UTF8)
+        first.attributes = first.attributes | _MARK
+    if open_end:
+        last = new_messages[-1]
+        last.attributes = last.attributes | _OPEN_END
     return new_messages
 
 
@@ -100,13 +123,16 @@ def json_message(line: bytes) -> NewMessage:
     return NewMessage(**fields)
 
 
-def pointer_message(pointer: Pointer, *, open_end: bool) -> NewMessage:
+def pointer_message(pointer: Pointer, *, open_end: bool, has_mark: bool = False, has_cr: bool = False) -> NewMessage:
     attributes: dict[str, Attribute] = {
         "raftq_line": pointer.side_queue,
         "raftq_parts": pointer.parts,
         "raftq_bytes": pointer.line_bytes,
     }
-    return NewMessage(body=b"", attributes=attributes | (_OPEN_END if open_end else {}))
+    for flag, is_set in (_OPEN_END, open_end), (_MARK, has_mark), (_CR, has_cr):
+        if is_set:
+            attributes |= flag
+    return NewMessage(body=b"", attributes=attributes)
 
 
 class NotALine(Exception):
@@ -147,8 +173,16 @@ def to_json_line(message: LeasedMessage) -> OutputLine:
 
 def to_line(message: LeasedMessage) -> OutputLine:
     """Return the message's body as a line: bytes unchanged, text as UTF-8, and other values as JSON."""
-    open_end = message.attributes.get("raftq_open_end") is True
-    return OutputLine(_pointer(message.attributes) or _body(message.body), open_end)
+    attributes = message.attributes
+    if not attributes:
+        return OutputLine(_body(message.body), open_end=False)
+
+    return OutputLine(
+        _pointer(attributes) or _body(message.body),
+        open_end=attributes.get("raftq_open_end") is True,
+        prefix=codecs.BOM_UTF8 if attributes.get("raftq_mark") is True else b"",
+        suffix=b"\r" if attributes.get("raftq_cr") is True else b"",
+    )
 
 
 def _pointer(attributes: dict[str, Any]) -> Pointer | None:

@@ -151,11 +151,13 @@ class Spooler:
     async def _add(self, writer: _SpoolWriter, message: LeasedMessage) -> bool:
         added = to_json_line(message) if self._json_lines else to_line(message)
         if isinstance(added.content, Pointer):
+            writer.add(added.prefix)
             if not await self._add_parts(writer, added.content, message.receipt):
                 return False
+            writer.add(added.suffix)
             writer.end(message.receipt, open_end=added.open_end, side_queue=added.content.side_queue)
         else:
-            writer.add(added.content)
+            writer.add(added.prefix + added.content + added.suffix)
             writer.end(message.receipt, open_end=added.open_end)
         return True
 

@@ -5,6 +5,7 @@ exactly the same chunk again. Lines end with `\\n` and may contain any other byt
 decoded.
 """
 
+import codecs
 import hashlib
 import os
 from collections.abc import Iterator
@@ -63,23 +64,35 @@ class LongLine(msgspec.Struct, frozen=True):
     offset: int
     end: int
     open_end: bool
+    #: Whether the line's content excludes a byte-order mark at its start, and a `\r` at its end.
+    has_mark: bool = False
+    has_cr: bool = False
+
+    @property
+    def content_offset(self) -> int:
+        return self.offset + self.has_mark * len(codecs.BOM_UTF8)
 
     @property
     def line_bytes(self) -> int:
-        return self.end - self.offset - (not self.open_end)
+        return self.end - self.content_offset - self.has_cr - (not self.open_end)
 
 
 class SourceFile:
-    """The input file. The constructor opens it, and raises OSError, or FileRefused if it is not a regular file."""
+    """The input file. The constructor opens it, and raises OSError, or FileRefused if it is not a regular file.
 
-    def __init__(self, path: Path) -> None:
+    The methods read only the first `identity.size` bytes. `may_grow`: another program may append to the file.
+    """
+
+    def __init__(self, path: Path, *, may_grow: bool = False) -> None:
         self.path = path
+        self._may_grow = may_grow
         # Without O_NONBLOCK, opening a named pipe would block until another program opens it for writing.
         self._fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
         try:
             if not path.is_file():
                 raise FileRefused(f"{path} is not a regular file, so it could not be read again after a crash")
-            self.identity = self._identify()
+            stat = os.fstat(self._fd)
+            self.identity = FileIdentity(stat.st_size, stat.st_mtime_ns, self._edge_digest(stat.st_size))
         except BaseException:
             self.close()
             raise
@@ -90,24 +103,36 @@ class SourceFile:
     def check_unchanged(self) -> None:
         """Raises FileRefused if the file has changed since it was opened."""
         stat = os.fstat(self._fd)
-        if (stat.st_size, stat.st_mtime_ns) != (self.identity.size, self.identity.mtime_ns):
+        size = self.identity.size
+        is_unchanged = (stat.st_size, stat.st_mtime_ns) == (size, self.identity.mtime_ns)
+        if not is_unchanged and not (self._may_grow and self._edge_digest(size) == self.identity.digest):
             raise FileRefused(
                 f"{self.path} has changed while it was written into the queue: write a copy of it instead"
             )
 
-    def blocks(self) -> Iterator[bytes]:
-        """Yield the whole content."""
-        for offset in range(0, self.identity.size, _BLOCK_BYTES):
-            yield os.pread(self._fd, _BLOCK_BYTES, offset)
+    def read(self, offset: int, size: int) -> bytes:
+        return os.pread(self._fd, max(min(size, self.identity.size - offset), 0), offset)
+
+    def blocks(self, size: int) -> Iterator[bytes]:
+        """Yield the first `size` bytes."""
+        for offset in range(0, size, _BLOCK_BYTES):
+            yield self.read(offset, min(_BLOCK_BYTES, size - offset))
+
+    def next_line_start(self, offset: int) -> int | None:
+        """Return where the line after the first `offset` bytes starts, or None if a line continues across them."""
+        if offset == self.identity.size or self.read(offset - 1, 1) == b"\n":
+            return offset
+
+        following = self.read(offset, 2)
+        return next((offset + len(end) for end in (b"\n", b"\r\n") if following.startswith(end)), None)
 
     def line_number(self, offset: int) -> int:
         """Return the number of the line that starts at `offset`, counted from 1."""
-        starts = range(0, offset, _BLOCK_BYTES)
-        return 1 + sum(os.pread(self._fd, min(_BLOCK_BYTES, offset - start), start).count(b"\n") for start in starts)
+        return 1 + sum(block.count(b"\n") for block in self.blocks(offset))
 
     def read_chunk(self, offset: int, limits: Limits) -> Chunk | LongLine | None:
         """Return the chunk of lines, or the long line, that starts at `offset`. Return None at the end of the file."""
-        block = os.pread(self._fd, limits.line_bytes + 1, offset)
+        block = self.read(offset, limits.line_bytes + 1)
         if not block:
             return None
         at_end = offset + len(block) == self.identity.size
@@ -119,26 +144,33 @@ class SourceFile:
             return Chunk(offset, offset + len(block) - len(rest), lines, open_end=False)
         return self._long_line(offset, offset + len(block))
 
+    def as_text(self, line: LongLine) -> LongLine:
+        """Return the line with only the content that an editor shows."""
+        has_mark = not line.offset and self.read(0, len(codecs.BOM_UTF8)) == codecs.BOM_UTF8
+        has_cr = self.read(line.offset + line.line_bytes - 1, 1) == b"\r"
+        return msgspec.structs.replace(line, has_mark=has_mark, has_cr=has_cr)
+
     def parts(self, line: LongLine, part_bytes: int) -> Iterator[bytes]:
-        stop = line.offset + line.line_bytes
-        for offset in range(line.offset, stop, part_bytes):
-            yield os.pread(self._fd, min(part_bytes, stop - offset), offset)
+        stop = line.content_offset + line.line_bytes
+        for offset in range(line.content_offset, stop, part_bytes):
+            yield self.read(offset, min(part_bytes, stop - offset))
 
     def as_chunk(self, line: LongLine) -> Chunk:
         """Read a long line completely into memory, as a chunk of one line."""
         return Chunk(line.offset, line.end, list(self.parts(line, line.line_bytes)), open_end=line.open_end)
 
     def _long_line(self, offset: int, scanned: int) -> LongLine:
-        while block := os.pread(self._fd, _SCAN_BYTES, scanned):
+        while block := self.read(scanned, _SCAN_BYTES):
             found = block.find(b"\n")
             if found >= 0:
                 return LongLine(offset, scanned + found + 1, open_end=False)
             scanned += len(block)
         return LongLine(offset, scanned, open_end=True)
 
-    def _identify(self) -> FileIdentity:
-        stat = os.fstat(self._fd)
+    def _edge_digest(self, size: int) -> str:
+        """Return `FileIdentity.digest` for the first `size` bytes."""
+        edge_bytes = min(_EDGE_BYTES, size)
         edges = hashlib.blake2b(digest_size=16)
-        edges.update(os.pread(self._fd, _EDGE_BYTES, 0))
-        edges.update(os.pread(self._fd, _EDGE_BYTES, max(0, stat.st_size - _EDGE_BYTES)))
-        return FileIdentity(stat.st_size, stat.st_mtime_ns, edges.hexdigest())
+        edges.update(os.pread(self._fd, edge_bytes, 0))
+        edges.update(os.pread(self._fd, edge_bytes, size - edge_bytes))
+        return edges.hexdigest()
