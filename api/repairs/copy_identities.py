@@ -39,8 +39,18 @@ def of_copy(copy: MessageCopy, cluster_id: str, queue: str, salt: str) -> bytes:
     identity = copy.identity or of_position(
         cluster_id, queue, copy.queue_number, message.number, message.enqueued_at_ms
     )
-    if message_format.has_signal(message.data):
-        marked = bytearray(identity)
-        marked[_HASH_BYTES] |= _HAS_SIGNAL
-        identity = bytes(marked)
+    return salted(with_signal_mark(identity, message.data), salt)
+
+
+def with_signal_mark(identity: bytes, data: bytes) -> bytes:
+    """Set the bit that `of_copy` describes, if the packed message has got its signal."""
+    if not message_format.has_signal(data):
+        return identity
+
+    marked = bytearray(identity)
+    marked[_HASH_BYTES] |= _HAS_SIGNAL
+    return bytes(marked)
+
+
+def salted(identity: bytes, salt: str) -> bytes:
     return _hash(identity[:_HASH_BYTES], salt) + identity[_HASH_BYTES:] if salt else identity

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Iterator, Sequence
 from itertools import accumulate
-from typing import Final
+from typing import Final, Literal
 
 from msgspec.structs import replace
 
@@ -12,17 +12,20 @@ from raftq.api.archive.recovery_gaps import recovery_gaps
 from raftq.api.archive.routes import archived_name
 from raftq.api.http import identifiers, problems
 from raftq.api.http.responses import Response
-from raftq.api.repairs import copy_identities, queue_copy, replay_pages, run_schemas, runs
+from raftq.api.repairs import archive_scans, queue_copy, replay_pages, run_schemas, runs
+from raftq.api.repairs.archive_scans import EndedDeadLetters, PurgedCopies
 from raftq.api.repairs.page_sender import Outgoing
+from raftq.api.repairs.replay_repeats import REPEATS, RepeatCheck, Verdict
 from raftq.api.repairs.run_schemas import ReplayProgress, ReplayRequest
 from raftq.api.repairs.runs import Run, RunStore
 from raftq.api.repairs.targets import Target
+from raftq.api.repairs.undo_runs import store_of_purge
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import PAGE_MAX, linearizable_view
 from raftq.api.request.search_text import search_forms
 from raftq.queues import message_format
-from raftq.queues.archive.queries import AFTER_ENTRY, Item, Query, Span
+from raftq.queues.archive.queries import AFTER_ENTRY, Query, Span
 from raftq.queues.archive.records import FINISHED, PURGE_OUTCOMES, PURGED, Messages
 from raftq.queues.views.view import View
 
@@ -30,8 +33,9 @@ from raftq.queues.views.view import View
 _COUNT_MESSAGES: Final = 5_000
 #: Number of messages that are converted before other tasks get a turn.
 _STEP_MESSAGES: Final = 250
-#: Number of ranges that the cluster remembers for each queue, to warn of an overlap.
-_RANGES_MAX: Final = 20
+
+#: What a run does with the jobs that it would repeat. `unasked` is like `skip`, but enqueues acked copies.
+_Choice = Literal["unasked", "skip", "send"]
 
 
 class ReplayRun(Run, kw_only=True):
@@ -43,13 +47,11 @@ class ReplayRun(Run, kw_only=True):
     start: tuple[int, int]
     #: The end of the previous run's time range, if this run continues from there.
     continues_ms: int | None = None
-
-
-class RecentRanges(Run, kw_only=True):
-    """The saved state that lists the latest replays of a queue, whatever their selection."""
-
-    #: (start index, outcomes, first wall time, last wall time) of each.
-    ranges: list[tuple[int, tuple[str, ...], int, int]]
+    #: Runs of releases up to 0.17.0 send each job.
+    repeated: _Choice = "send"
+    #: The verdict on each message of the saved page, which the page's own copies would change. None if a release up to
+    #: 0.17.0 has saved the page: each copy then has the run's salt.
+    page_verdicts: list[Verdict] | None = None
 
 
 async def replay(ctx: RequestContext) -> Response:
@@ -79,7 +81,6 @@ class _Step:
         self._created_index = info.created_index
         self._partitions = info.partitions or 0
         self._is_ordered = info.settings.max_leased_per_group is not None
-        self._recent = RunStore(ctx, view, RecentRanges, self._key)
         self._mode = view.archive_mode(self._key)
         self._query = _query(self._key, partition, request)
         self._reader = ArchiveReader(ctx.node, archive, view, self._key)
@@ -95,7 +96,7 @@ class _Step:
             run = None  # a run that enqueued nothing must not fix the range
         if run is None or (run.is_done and request.run > run.number):
             run = await self._new_run(run)
-            await self._check_purges(run)
+            _check_recorded(await self._selected_purges(run))
         target = Target(self._ctx, self._key)
         warnings = []
         if run.is_done:
@@ -104,15 +105,18 @@ class _Step:
             earlier = run
             run = self._from_start(earlier)
             if earlier.report.messages:
-                warnings.append(target.refill_warning(keeps_identities=run.salt == earlier.salt))
+                # The emptied target has forgotten which jobs had come back, so `send` gives those other identities.
+                keeps_identities = run.salt == earlier.salt and run.repeated != "send"
+                warnings.append(target.refill_warning(keeps_identities=keeps_identities))
             run.target = target.mark
+        if request.repeated is not None and (request.dry_run or run.page_end is None):
+            run.repeated = request.repeated
         if request.dry_run:
             counted = await self._count(run)
             return replace(counted, warnings=[*warnings, *counted.warnings])
         before = run.report.messages
         if run.page_end is not None:
-            items = await self._read_saved_page(run, run.page_end)
-            await self._enqueue(run, items, await self._page_of(run, items))
+            await self._resume_page(run, run.page_end)
         else:
             await self._next_page(run)
         assert self._store.latest is not None
@@ -142,6 +146,7 @@ class _Step:
             until_ms=until_ms,
             as_of=(index, now_ms),
             salt=self._new_salt(),
+            repeated=request.repeated or ("unasked" if request.run == 1 else "send"),
         )
         if previous is None or since_ms > _end_ms(previous):
             return run
@@ -153,24 +158,27 @@ class _Step:
         else:
             rest.cursor = rest.start = max(start, (previous.as_of[0], AFTER_ENTRY))
             after = max(start, (previous.start_index, AFTER_ENTRY))
-        await self._check_purges(rest)
+        _check_recorded(await self._selected_purges(rest))
         if await self._has_new_messages(replace(rest, cursor=after)):
             return rest
         return self._from_start(previous)
 
     def _from_start(self, previous: ReplayRun) -> ReplayRun:
         """Return a new run with the same range. Only `--again` gives its copies new identities."""
-        keeps_salt = previous.salt is not None and self._request.run <= previous.number
+        is_again = self._request.run > previous.number
+        keeps_salt = previous.salt is not None and not is_again
         return replace(
             previous,
             number=max(previous.number, self._request.run),
             start_index=self._reader.whole.last,
             cursor=previous.start,
             page_end=None,
+            page_verdicts=None,
             is_done=False,
             report=queue_copy.CopyReport(),
             target=None,
             salt=previous.salt if keeps_salt else self._new_salt(),
+            repeated="send" if is_again else previous.repeated,
         )
 
     def _new_salt(self) -> str:
@@ -204,13 +212,48 @@ class _Step:
             if purge.state == "too-large" and purge.events[0].index > run.start[0]
         ]
 
-    async def _check_purges(self, run: ReplayRun) -> None:
-        """Raise Problem 409 while a purge of the range is being written, because the range would lack its rest."""
-        for purge in await self._selected_purges(run):
-            if purge.state == "recording":
-                event = purge.events[0]
-                detail = f"The purge of {runs.time_text(event.at_ms)} is still being archived: try again in a moment."
-                raise problems.Problem("conflict", detail, reason="purge-recording")
+    async def _repeat_check(self, run: ReplayRun) -> RepeatCheck:
+        """Gather the facts that tell which jobs of the range would run twice. Raises Problem 409 until it has all."""
+        replica = self._ctx.node.replica
+        index = run.as_of[0]
+
+        dead_letters = None
+        if "dead" in self._query.outcomes and run.repeated != "send":
+            dead_letters = await self._ended_dead_letters(run)
+
+        purged_copies = None
+        undo_targets: dict[int, str] = {}
+        if purges := await self._selected_purges(run):
+            scans = archive_scans.cache_of(self._ctx.shared)
+            purged_copies = await scans.get(PurgedCopies, self._reader, self._key, run.since_ms, index)
+            undo_targets = self._undo_targets(purges)
+
+        cluster_id = replica.status().cluster_id
+        return RepeatCheck(replica, cluster_id, self._key, index, dead_letters, purged_copies, undo_targets)
+
+    async def _ended_dead_letters(self, run: ReplayRun) -> EndedDeadLetters:
+        view = self._ctx.node.replica.stale()
+        # A queue that discards its failed messages now may have had the implicit dead-letter queue before.
+        key = view.names(view.dead_letters_to(self._key) or f"{self._key}.dead")[-1]
+        reader = self._reader.for_queue(view, key)
+        await reader.load_coverage([FINISHED, PURGED])
+
+        index = run.as_of[0]
+        if self._is_new_run and self._request.cursor is None:
+            _check_recorded([purge for purge in await reader.purges(PAGE_MAX) if purge.events[0].index <= index])
+        return await archive_scans.cache_of(self._ctx.shared).get(EndedDeadLetters, reader, key, run.since_ms, index)
+
+    def _undo_targets(self, purges: list[Purge]) -> dict[int, str]:
+        targets = {}
+        for purge in purges:
+            undo = store_of_purge(self._ctx, self._key, purge).latest
+            if undo is not None and undo.to is not None:
+                targets |= {event.queue_number: identifiers.queue_key(undo.to) for event in purge.events}
+        return targets
+
+    @property
+    def _is_new_run(self) -> bool:
+        return self._store.latest is None or self._store.latest.is_done
 
     def _warnings(self, run: ReplayRun, records: list[Messages]) -> Iterator[str]:
         yield (
@@ -223,25 +266,14 @@ class _Step:
                 "signal has arrived since. To run such a job with its signal, enqueue it anew with the same `wait_for`."
             )
         if PURGED in self._query.streams:
-            yield "raftq queues undelete keeps delays and chains. If you use both commands, the jobs run twice."
-        if "dead" in self._query.outcomes:
-            yield (
-                "A replay leaves the dead letters of these jobs, so each job that is also redriven runs twice. "
-                "If the dead letters still exist, redrive them instead."
-            )
+            yield "raftq queues undelete keeps delays and chains, but it skips the jobs that a replay has returned."
         if run.continues_ms is not None:
             yield (
                 f"This replays only what has finished since {runs.time_text(run.continues_ms)}, where an earlier run "
                 "of this command ended. To repeat that run, give its times with --since and --until."
             )
-        elif any(map(replay_pages.is_replayed, records)):
+        elif run.repeated != "skip" and any(map(replay_pages.is_replayed, records)):
             yield "The range has copies from an earlier replay. A job is enqueued once for each time that it finished."
-        for index, outcomes, since_ms, until_ms in self._recent.latest.ranges if self._recent.latest else ():
-            first_ms = max(since_ms, _start_ms(run))
-            last_ms = min(until_ms, _end_ms(run))
-            if index != run.start_index and first_ms < last_ms and set(outcomes) & set(self._query.outcomes):
-                period = (f"from {runs.time_text(first_ms)} " if first_ms else "") + f"until {runs.time_text(last_ms)}"
-                yield f"An earlier replay has covered the time {period}: jobs that both select are enqueued again."
 
     def _gaps(self) -> list[Span]:
         forgotten = [Span(0, 0, *self._reader.whole[:2])] if self._reader.whole.after else []
@@ -278,10 +310,22 @@ class _Step:
     async def _count(self, run: ReplayRun) -> ReplayProgress:
         if self._request.cursor is not None:
             run = replace(run, cursor=_parse(self._request.cursor), report=queue_copy.CopyReport())
+        check = None if run.repeated == "send" else await self._repeat_check(run)
         items, cursor = await self._reader.page(self._rest(run, _COUNT_MESSAGES))
         self._check_gaps(run)
+
         records = [decode_messages(item.record) for item in items]
         reasons = [_skip_reason(run, record) for record in records]
+        if check is not None:
+            # The copies of an open page may have arrived, and are no repeats.
+            page_end = run.page_end or (0, 0)
+            jobs = [
+                record if reason is None and item.position > page_end else None
+                for item, record, reason in zip(items, records, reasons, strict=True)
+            ]
+            verdicts = await check.verdicts(jobs)
+            reasons = [reason or REPEATS.get(verdict) for reason, verdict in zip(reasons, verdicts, strict=True)]
+
         for reason in filter(None, reasons):
             run.report.leave_out(reason)
         warnings = await self._too_large_warnings(run) if self._request.cursor is None else []
@@ -290,11 +334,13 @@ class _Step:
         return replace(
             _progress(run),
             left=reasons.count(None),
+            repeated=sum(map(reasons.count, REPEATS.values())) if self._is_new_run else 0,
             cursor=None if cursor is None else _token(cursor),
             warnings=list(dict.fromkeys(warnings)),
         )
 
     async def _next_page(self, run: ReplayRun) -> None:
+        check = await self._repeat_check(run)
         count = runs.page_messages_max(self._ctx, self._request)
         # In a queue with ordered groups, look ahead for messages that belong before one of the page.
         limit = count + queue_copy.PAGE_MESSAGES * self._is_ordered
@@ -312,18 +358,28 @@ class _Step:
         items = [item for item in found if item.position[0] <= max(end_index, first_index)]
         sizes = accumulate([len(item.record) for item in items[: count - 1]])
         count = min(1 + sum(size < queue_copy.PAGE_BYTES for size in sizes), len(items))
-        page = await self._page_of(run, items if self._is_ordered else items[:count])
-        count = self._page_length(run, page, count)
+        records = [decode_messages(item.record) for item in (items if self._is_ordered else items[:count])]
+        verdicts = await _verdicts(run, check, records)
+        page = await self._page_of(run, check, records, verdicts)
+        count = self._page_length(run, _messages_of(page), count)
         run.page_end = items[count - 1].position
+        run.page_verdicts = verdicts[:count]
         run.cursor = max(run.cursor, (first_index - 1, AFTER_ENTRY))
         if await self._save(run, is_first=is_first):
-            await self._enqueue(run, items[:count], page[:count], is_last=cursor is None and count == len(found))
+            await self._enqueue(run, page[:count], is_last=cursor is None and count == len(found))
 
-    async def _page_of(self, run: ReplayRun, items: Sequence[Item]) -> list[Outgoing | None]:
-        page: list[Outgoing | None] = []
-        for start in range(0, len(items), _STEP_MESSAGES):
-            page += [self._outgoing(run, item) for item in items[start : start + _STEP_MESSAGES]]
-            await asyncio.sleep(0)
+    async def _page_of(
+        self, run: ReplayRun, check: RepeatCheck, records: Sequence[Messages], verdicts: Sequence[Verdict]
+    ) -> list[Outgoing | str]:
+        """Return for each archived message its copy, or the kind of `queue_copy.LEFT_OUT` if it is skipped."""
+        salt = run.salt or f"{self._store.name} {run.start_index}"
+        repeats = {} if run.repeated == "send" else REPEATS
+        page: list[Outgoing | str] = []
+        for record, verdict in zip(records, verdicts, strict=True):
+            reason = _skip_reason(run, record) or repeats.get(verdict)
+            page.append(reason or self._outgoing(record, check.identity(record, verdict, salt)))
+            if not len(page) % _STEP_MESSAGES:
+                await asyncio.sleep(0)
         return page
 
     def _page_length(self, run: ReplayRun, messages: list[Outgoing | None], wanted: int) -> int:
@@ -336,30 +392,31 @@ class _Step:
             run.report.leave_out("order")
         return min(wanted, longest)
 
-    async def _read_saved_page(self, run: ReplayRun, end: tuple[int, int]) -> list[Item]:
+    async def _resume_page(self, run: ReplayRun, end: tuple[int, int]) -> None:
+        """Enqueue the saved page, which an earlier request may have enqueued already."""
+        check = await self._repeat_check(run)
         query = replace(self._rest(run, queue_copy.PAGE_MESSAGES), high=(end[0], end[1] + 1))
-        items = [item async for item in self._reader.items(query)]
+        records = [decode_messages(item.record) async for item in self._reader.items(query)]
         self._check_gaps(run)
-        return items
 
-    async def _enqueue(
-        self, run: ReplayRun, items: Sequence[Item], page: list[Outgoing | None], *, is_last: bool = False
-    ) -> None:
+        verdicts = run.page_verdicts or [Verdict.RETURNED] * len(records)
+        if len(verdicts) != len(records):  # the archive has lost a part of the page
+            verdicts = await _verdicts(run, check, records)
+        await self._enqueue(run, await self._page_of(run, check, records, verdicts))
+
+    async def _enqueue(self, run: ReplayRun, page: list[Outgoing | str], *, is_last: bool = False) -> None:
         assert run.page_end is not None
-        await self._store.enqueue(run, replay_pages.in_group_order(page) if self._is_ordered else page)
-        for item, message in zip(items, page, strict=True):
-            if message is None:
-                run.report.leave_out(str(_skip_reason(run, decode_messages(item.record))))
+        messages = _messages_of(page)
+        await self._store.enqueue(run, replay_pages.in_group_order(messages) if self._is_ordered else messages)
+        for item in page:
+            if isinstance(item, str):
+                run.report.leave_out(item)
+
         run.cursor = run.page_end
         run.page_end = None
+        run.page_verdicts = None
         run.is_done = is_last
         await self._save(run)
-
-    async def _remember_range(self, run: ReplayRun) -> None:
-        ranges = [] if self._recent.latest is None else self._recent.latest.ranges
-        if all(index != run.start_index for index, *_ in ranges):
-            ranges = [*ranges, (run.start_index, self._query.outcomes, _start_ms(run), _end_ms(run))]
-            await self._recent.save(RecentRanges(number=1, start_index=0, cursor=(0, 0), ranges=ranges[-_RANGES_MAX:]))
 
     async def _save(self, run: ReplayRun, *, is_first: bool = False) -> bool:
         is_saved = await self._store.save(run)
@@ -373,20 +430,12 @@ class _Step:
                 self._ctx.activity = RequestActivity("replay started", changes)
             elif run.report.messages:
                 self._ctx.activity = RequestActivity("replayed", {"messages": run.report.messages, **changes})
-        if is_saved and run.report.messages:
-            await self._remember_range(run)
         return is_saved
 
-    def _outgoing(self, run: ReplayRun, item: Item) -> Outgoing | None:
-        """Return the new message for an archived one, or None if it is skipped."""
-        record = decode_messages(item.record)
-        if _skip_reason(run, record) is not None:
-            return None
+    def _outgoing(self, record: Messages, identity: bytes) -> Outgoing:
         message_id = identifiers.message_id(record.queue_number, record.priority, record.first)
         data = replay_pages.with_origin(replay_pages.message_of(record), message_id)
         fields = queue_copy.content_fields(data) | {"priority": record.priority, "delay_seconds": 0.0}
-        scope = run.salt or f"{self._store.name} {run.start_index}"
-        identity = copy_identities.of_position(scope, self._key, record.queue_number, record.first, record.at_ms)
         fields["identity"] = identity.hex()
         queue = identifiers.queue_name(self._key)
         # A queue that was created again since may have other partitions, so it routes the message itself.
@@ -395,9 +444,27 @@ class _Step:
         return Outgoing(message_id, len(data), queue, fields)
 
 
+def _check_recorded(purges: list[Purge]) -> None:
+    """Raise Problem 409 while one of the purges is being written, because the archive lacks its rest."""
+    for purge in purges:
+        if purge.state == "recording":
+            time = runs.time_text(purge.events[0].at_ms)
+            detail = f"The purge of {time} is still being archived: try again in a moment."
+            raise problems.Problem("conflict", detail, reason="purge-recording")
+
+
+async def _verdicts(run: ReplayRun, check: RepeatCheck, records: Sequence[Messages]) -> list[Verdict]:
+    return await check.verdicts([None if _skip_reason(run, record) else record for record in records])
+
+
+def _messages_of(page: list[Outgoing | str]) -> list[Outgoing | None]:
+    return [None if isinstance(item, str) else item for item in page]
+
+
 def _skip_reason(run: ReplayRun, record: Messages) -> str | None:
-    """Return the kind of `queue_copy.LEFT_OUT` for a message that the run does not enqueue."""
-    if run.continues_ms is not None and record.outcome == "acked" and replay_pages.is_replayed(record):
+    """Return the kind of `queue_copy.LEFT_OUT` for a message that the run does not enqueue, even if it is no repeat."""
+    skips_copies = run.continues_ms is not None or run.repeated == "skip"
+    if skips_copies and record.outcome == "acked" and replay_pages.is_replayed(record):
         return "copy"
     if not record.has_bodies:
         return "body"

@@ -1,6 +1,6 @@
 """The request and response bodies of a replay and of an undo."""
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 from msgspec import Meta
@@ -39,6 +39,10 @@ class ReplayRequest(RunRequest, kw_only=True):
     worker: Annotated[str, Meta(max_length=128)] | None = None
     text: Annotated[str, Meta(max_length=TEXT_CHARACTERS_MAX)] | None = None
     id: MessageId | None = None
+    #: What to do with jobs that a repair has already returned, or whose dead letter exists or was redriven. `skip`
+    #: leaves them out, and also the acked copies of earlier replays. `send` enqueues them. By default, the first run
+    #: leaves out only those jobs, a later run enqueues them, and an interrupted run keeps its choice.
+    repeated: Literal["skip", "send"] | None = None
     #: The `as_of` of a dry run, so that the replay takes exactly the messages that were counted.
     as_of: _Token | None = None
     #: Continues the count of a dry run.
@@ -93,6 +97,9 @@ class ReplayProgress(_Progress, kw_only=True):
     #: Only in a dry run: the messages to enqueue that this request found. Continue with `cursor` until it is null.
     left: Count
     cursor: str | None
+    #: Only in the dry run of a new run: the jobs that this request found, and that `left` lacks because they could run
+    #: twice. `left_out` has them as `repeated` and `dead_letter`.
+    repeated: Count = 0
 
 
 class UndoProgress(_Progress, kw_only=True):

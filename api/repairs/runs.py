@@ -48,6 +48,7 @@ _SKIPPED: Final = (
     "gone",
     "duplicate",
     "copy",
+    "dead_letter",
 )
 #: The state machine applies a page at once, and also records each copy. More would block the event loop for too long.
 _STEP_COPIES_MAX: Final = 400

@@ -10,6 +10,7 @@ import pytest
 from raftq import AsyncClient, NewMessage
 from raftq.api.archive import routes
 from raftq.client.connection.api_request import ApiRequest
+from raftq.node.exit_codes import Exit
 from raftq.queues.commands import Expire
 from raftq.queues.views.view import View
 from tests.cli.archive_helpers import archived  # noqa: F401 - fixtures
@@ -88,6 +89,22 @@ async def test_a_replay_asks_first_and_a_relative_time_is_the_same_replay(raftq:
     assert "undelete mails can undo this" in (await raftq("queues", "purge", "mails")).error
     await raftq("queues", "set", "mails", "--archive", "no-bodies")
     assert "cannot be undone" in (await raftq("queues", "delete", "mails")).error
+
+
+@pytest.mark.usefixtures("archived")
+@pytest.mark.parametrize(("choice", "count"), [("skip", 0), ("send", 2)])
+async def test_a_second_replay_of_the_same_jobs_needs_a_choice(raftq: Raftq, choice: str, count: int) -> None:
+    await raftq("archive", "replay", "mails", "--since", "2h ago", "--yes")
+    command = ("archive", "replay", "mails", "--yes")
+    refused = await raftq(*command)
+    assert (refused.code, "2 jobs could run twice" in refused.error) == (Exit.REFUSED, True)
+    assert "--repeated skip" in (await raftq(*command, "--dry-run")).out
+    counted = (await raftq(*command, "--dry-run", "--json")).json
+    assert (counted["repeated"], counted["left"]) == (2, 0)
+
+    for _ in range(2):
+        assert (await raftq(*command, "--repeated", choice)).code == 0
+    assert (await raftq("stats", "mails", "--json")).json["ready"] == 2 + count
 
 
 @pytest.mark.usefixtures("archived")

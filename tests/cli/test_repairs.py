@@ -215,5 +215,5 @@ async def test_only_a_replay_of_dead_jobs_advises_a_redrive_before_it_begins(sit
     site.cluster.expire()
 
     ended = await site.raftq("archive", "replay", "jobs", "--outcome", outcome, "--dry-run")
-    assert f"would enqueue 1 {outcome} message" in ended.out
-    assert ("redrive them instead" in ended.error) == (outcome == "dead")
+    assert {"acked": "would enqueue 1 acked message", "dead": "would refuse: 1 job could"}[outcome] in ended.out
+    assert ("redrive them instead" in ended.out) == (outcome == "dead")

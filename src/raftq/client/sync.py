@@ -1483,6 +1483,7 @@ class Client(SyncClient[AsyncClient]):
         text: str | None = None,
         message_id: str | None = None,
         messages_per_second: float | None = None,
+        repeated: Literal["skip", "send"] | None = None,
         again: bool = False,
         partial: bool = False,
         dry_run: bool = False,
@@ -1500,8 +1501,11 @@ class Client(SyncClient[AsyncClient]):
             outcomes: Only messages that left the queue in one of these ways. The default is only "acked".
             worker, text, message_id: Select messages as in `archived`.
             messages_per_second: Maximum rate of the replay.
+            repeated: What to do with jobs that a replay, an undo or a restore has already returned, and with dead jobs
+                whose dead letter exists or was redriven: "skip" enqueues only the rest, and "send" enqueues all.
             again: Run a finished replay once more. If newer messages match the selection, it takes only these.
                 Also start again if the queue was purged or deleted after messages of an unfinished replay had run.
+                It implies `repeated="send"`.
             partial: Continue even if the archive has a gap.
             dry_run: Only count the messages, as `left`. Pass the result as `counted` to replay exactly these.
             counted: The result of a dry run.
@@ -1509,6 +1513,8 @@ class Client(SyncClient[AsyncClient]):
             on_progress: A callback that is called after each step. It must not block.
 
         Raises:
+            Refused: The replay would repeat jobs, and `repeated` is not given. Nothing was enqueued, and the
+                exception's `fields` have the `reason` "repeated".
             OutcomeUnknown: An error occurred after some messages were enqueued. Repeat the call to continue.
 
         Example::
@@ -1525,6 +1531,7 @@ class Client(SyncClient[AsyncClient]):
                 text=text,
                 message_id=message_id,
                 messages_per_second=messages_per_second,
+                repeated=repeated,
                 again=again,
                 partial=partial,
                 dry_run=dry_run,

@@ -245,14 +245,14 @@ async def test_again_after_a_second_incident_takes_only_its_jobs(
         await remove_all(cluster, REPLAY)
 
 
-async def test_a_replay_warns_of_its_losses_and_of_an_overlap(cluster: Cluster, library: AsyncClient) -> None:
+async def test_a_replay_warns_of_its_losses_and_of_copies(cluster: Cluster, library: AsyncClient) -> None:
     await cluster.run_jobs("a")
     [losses] = (await library.replay_archived("jobs", dry_run=True)).warnings
     assert "`then`" in losses
     await library.replay_archived("jobs")
     await remove_all(cluster, REPLAY)
-    _, copies, overlap = (await library.replay_archived("jobs", text="a", dry_run=True)).warnings
-    assert ("copies from an earlier replay" in copies, "has covered the time" in overlap) == (True, True)
+    _, copies = (await library.replay_archived("jobs", text="a", repeated="send", dry_run=True)).warnings
+    assert "copies from an earlier replay" in copies
 
 
 async def test_a_copy_into_a_full_queue_or_an_unknown_batch_gets_a_documented_problem(

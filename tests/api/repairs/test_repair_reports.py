@@ -64,7 +64,7 @@ async def test_each_selection_is_a_run_of_its_own(cluster):
         await cluster.settle("ack", leased.json["messages"])
     for body, message_id in ids.items():
         for selection in {"text": body}, {"id": message_id}, {"worker": f"{body}-picker"}:
-            assert (await finish(cluster, REPLAY, **selection))["enqueued"] == 1
+            assert (await finish(cluster, REPLAY, repeated="send", **selection))["enqueued"] == 1
     assert bodies(cluster) == ["apple"] * 3 + ["berry"] * 3
 
 
@@ -90,8 +90,6 @@ async def test_a_replay_is_in_the_activity_log_with_its_range(cluster):
     await finish(cluster, REPLAY, since_ms=since_ms, until_ms=since_ms + 5000, outcomes=["cancelled", "acked"])
     selection = {"since": f"{DAY} 12:00:00 UTC", "until": f"{DAY} 12:00:05 UTC", "outcome": "acked,cancelled"}
     assert activity(cluster, 2) == [("replay started", selection), ("replayed", {"messages": 4, **selection})]
-    overlap = f"covered the time from {DAY} 12:00:00 UTC until {DAY} 12:00:05 UTC"
-    assert overlap in (await preview(cluster, REPLAY))["warnings"][-1]
 
 
 @pytest.mark.parametrize(("mode", "end"), [("on", "12:00:20"), ("off", "12:00:29")])

@@ -25,7 +25,7 @@ from raftq.node.exit_codes import Exit, Fatal
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
-    from raftq.client.operations.replays import RunProgress, UndoProgress
+    from raftq.client.operations.replays import ReplayProgress, RunProgress, UndoProgress
 
 
 _REPEAT = "run the same command again, which enqueues no message twice"
@@ -59,6 +59,11 @@ def _run_options(command: Callable[..., Any]) -> Callable[..., Any]:
 @queue_argument()
 @selection_options(for_replay=True)
 @click.option("--id", "message_id", help="Only the message with this id.")
+@click.option(
+    "--repeated",
+    type=click.Choice(["skip", "send"]),
+    help="If jobs were already returned, or have dead letters: replay only the rest, or all.  [refuse]",
+)
 @_run_options
 def replay(
     queue: str,
@@ -74,6 +79,9 @@ def replay(
 
     The first run determines which messages are replayed. If it is interrupted, run the same command again, on any
     computer, and it continues. After the replay has finished, the same command does nothing.
+
+    If jobs could run twice, the command refuses before it enqueues anything, and --repeated decides. --again implies
+    --repeated send.
     """
     for name in ("text", "worker"):
         if options[name] == "":  # often a shell variable that is not set
@@ -93,17 +101,24 @@ def replay(
     outcomes = " or ".join(options["outcomes"] or ["acked"])
     found = f"{format_count(plan.left, f'{outcomes} message')} that left {queue} {period}"
     advice = dict.fromkeys(("body", "wait"), _backup_advice(queue))
+    advice["dead_letter"] = "Redrive the dead letters that still exist."
+    needs_choice = plan.repeated > 0 and options["repeated"] is None
+    if needs_choice and not dry_run:
+        raise Fatal(Exit.REFUSED, _choice_hint(plan))
+
     _warn(plan)
     if plan.done:
         line = (
             f"this replay has finished before, with {format_count(plan.enqueued)} {period}: to repeat it, add --again"
         )
         _report(plan, [line], advice)
+    elif needs_choice:
+        _report(plan, [f"the replay would refuse: {_choice_hint(plan)}", f"it has also found {found}"], advice)
     elif dry_run or not plan.left + plan.enqueued:
         _report(plan, [f"the replay would enqueue {found}"], advice)
     else:
         earlier = f"An earlier run has enqueued {plan.enqueued:,}. " if plan.enqueued else ""
-        skipped = f" {format_count(plan.skipped, 'other')} cannot be replayed." if plan.skipped else ""
+        skipped = f" {format_count(plan.skipped, 'other')} will be left out." if plan.skipped else ""
         if yes:  # otherwise the question names the period
             echo(f"replaying {found}", err=True)
         confirm(f"{earlier}Enqueue {found} again?{skipped}", yes)
@@ -173,6 +188,14 @@ def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
     _report(result, lines, advice)
 
 
+def _choice_hint(plan: ReplayProgress) -> str:
+    from raftq.client.operations.replays import describe_repeats  # shell completion must not load the client
+
+    choices = "add --repeated skip to replay only the rest, or --repeated send to replay all"
+    redrive = ". If the dead letters still exist, redrive them instead" if "dead_letter" in plan.left_out else ""
+    return f"{describe_repeats(plan)}: {choices}{redrive}"
+
+
 def _forecast(plan: UndoProgress, *, with_parts: bool) -> str:
     """Return a sentence about the messages that would return, after a space."""
     if plan.returning is None:
@@ -215,7 +238,9 @@ def _advice_for_undo(queue: str, plan: UndoProgress) -> dict[str, str]:
     advice = dict.fromkeys(
         ("refused", "duplicate", "replaced", "expired", "cancelled"), look_up if plan.to else run_one
     )
-    advice["gone"] = f"If these jobs have finished or were replaced, do nothing. {advice['replaced']}"
+    repeat_one = suggest("archive replay", queue, outcome=outcome, id="ID", repeated="send")
+    run_again = look_up if plan.to else run_one.replace(replay_one, repeat_one)
+    advice["gone"] = f"If these jobs have finished or were replaced, do nothing. {run_again}"
     advice["part"] = f"To get them as plain messages: {suggest('queues undelete', queue, **same_undo, with_parts=True)}"
     advice["gap"] = f"If nodes are down, start them, and run: {suggest('queues undelete', queue, **same_undo)}"
     advice["body"] = _backup_advice(queue)

@@ -19,6 +19,7 @@ _MISSING: Final = {
     "wait": "archived while waiting for a signal, without the timeout",
     "gone": "copied by an earlier restore, undo or replay, and gone since: unknown whether finished, replaced or lost",
     "unchecked": "copied by an earlier restore, undo or replay: it is unknown whether still there, finished or lost",
+    "dead_letter": "its dead letter may still exist, or may have been redriven",
     "duplicate": "the queue has got a message with the same dedup id",
     "replaced": "superseded by a newer message with the same replace key",
     "expired": "past expires_seconds",

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
+from http import HTTPStatus
 from typing import Any, Literal, Unpack
 
 import msgspec
@@ -47,6 +48,8 @@ class ReplayProgress(RunProgress, kw_only=True):
     until_ms: int
     as_of: str
     cursor: str | None = None
+    #: Only in the dry run of a new replay: the jobs that `left` lacks, because they could run twice.
+    repeated: int = 0
 
 
 class UndoProgress(RunProgress, kw_only=True):
@@ -83,6 +86,7 @@ class ReplayOperations(ArchiveOperations):
         text: str | None = None,
         message_id: str | None = None,
         messages_per_second: float | None = None,
+        repeated: Literal["skip", "send"] | None = None,
         again: bool = False,
         partial: bool = False,
         dry_run: bool = False,
@@ -100,8 +104,11 @@ class ReplayOperations(ArchiveOperations):
             outcomes: Only messages that left the queue in one of these ways. The default is only "acked".
             worker, text, message_id: Select messages as in `archived`.
             messages_per_second: Maximum rate of the replay.
+            repeated: What to do with jobs that a replay, an undo or a restore has already returned, and with dead jobs
+                whose dead letter exists or was redriven: "skip" enqueues only the rest, and "send" enqueues all.
             again: Run a finished replay once more. If newer messages match the selection, it takes only these.
                 Also start again if the queue was purged or deleted after messages of an unfinished replay had run.
+                It implies `repeated="send"`.
             partial: Continue even if the archive has a gap.
             dry_run: Only count the messages, as `left`. Pass the result as `counted` to replay exactly these.
             counted: The result of a dry run.
@@ -109,6 +116,8 @@ class ReplayOperations(ArchiveOperations):
             on_progress: A callback that is called after each step. It must not block.
 
         Raises:
+            Refused: The replay would repeat jobs, and `repeated` is not given. Nothing was enqueued, and the
+                exception's `fields` have the `reason` "repeated".
             OutcomeUnknown: An error occurred after some messages were enqueued. Repeat the call to continue.
 
         Example::
@@ -123,9 +132,15 @@ class ReplayOperations(ArchiveOperations):
             "text": text,
         }
         body |= {"id": message_id, "messages_per_second": messages_per_second, "partial": partial}
+        if repeated or again:
+            body["repeated"] = repeated or "send"
+
         plan = counted or await self._count_replay(path, body | {"as_of": as_of}, again=again)
         if dry_run or plan.done:
             return plan
+        if plan.repeated and "repeated" not in body:
+            advice = 'Pass repeated="skip" to replay only the rest, or repeated="send" to replay all.'
+            raise _conflict(f"{describe_repeats(plan)}. {advice}", "repeated")
 
         def report(progress: ReplayProgress) -> None:
             progress.left = 0 if progress.done else max(plan.enqueued + plan.left - progress.enqueued, 0)
@@ -236,9 +251,12 @@ class ReplayOperations(ArchiveOperations):
             try:
                 return await self._exchange(ApiRequest("POST", path, idempotent=True), kind, body)
             except Refused as error:
-                if error.fields.get("reason") != "purge-recording":
+                if error.fields.get("field") == "repeated" and body.get("repeated") in ("skip", "send"):
+                    body = _for_older_node(body)
+                elif error.fields.get("reason") == "purge-recording":
+                    await asyncio.sleep(_POLL_SECONDS)
+                else:
                     raise
-            await asyncio.sleep(_POLL_SECONDS)
 
     async def _plan[P: RunProgress](self, path: str, body: dict[str, Any], kind: type[P], *, again: bool) -> P:
         try:
@@ -259,12 +277,13 @@ class ReplayOperations(ArchiveOperations):
             if page.done:  # another program has finished the replay
                 return page
             total.left += page.left
+            total.repeated += page.repeated
             total.skipped += page.skipped
             total.cursor = page.cursor
             total.warnings = list(dict.fromkeys(total.warnings + page.warnings))
-            for kind in page.left_out.keys() & {"body", "copy"}:
-                found = page.left_out[kind]
-                total.left_out.setdefault(kind, LeftOut(text=found.text, count=0, details=[])).count += found.count
+            for kind, found in page.left_out.items():
+                if kind != "gap":  # the first page has the gaps of the whole range
+                    total.left_out.setdefault(kind, LeftOut(text=found.text, count=0, details=[])).count += found.count
         return total
 
     async def _take_steps[P: RunProgress](
@@ -283,6 +302,28 @@ class ReplayOperations(ArchiveOperations):
             if progress.done:
                 return progress
             await asyncio.sleep(progress.wait_seconds)
+
+
+def describe_repeats(plan: ReplayProgress) -> str:
+    """Say how many jobs of a dry run could run twice, and why."""
+    reasons = {
+        "repeated": "already returned by a replay, an undo or a restore",
+        "dead_letter": "whose dead letter may still exist, or may have been redriven",
+    }
+    counts = [f"{plan.left_out[kind].count:,} {reason}" for kind, reason in reasons.items() if kind in plan.left_out]
+    jobs = "1 job" if plan.repeated == 1 else f"{plan.repeated:,} jobs"
+    return f"{jobs} could run twice ({', and '.join(counts)})"
+
+
+def _for_older_node(body: dict[str, Any]) -> dict[str, Any]:
+    """Return the request for a node that lacks the field `repeated`, and always sends each job. Raises Refused."""
+    if body["repeated"] == "skip":
+        raise _conflict("A node before 0.18.0 cannot skip repeated jobs: upgrade all nodes, and try again.", "old-node")
+    return {name: value for name, value in body.items() if name != "repeated"}
+
+
+def _conflict(detail: str, reason: str) -> Refused:
+    return Refused(HTTPStatus.CONFLICT, {"title": "conflict", "detail": detail, "reason": reason})
 
 
 def _end_of_range(name: str, value: datetime | timedelta | None) -> dict[str, Any]:

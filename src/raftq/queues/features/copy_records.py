@@ -62,6 +62,11 @@ class PageRecord(msgspec.Struct, array_like=True, gc=False):
         prefix = keys.queue_prefix(COPIED, self.owner)
         return (prefix + identity for identity, _ in _ENTRY.iter_unpack(self.entries))
 
+    def identity_at(self, offset: int) -> bytes | None:
+        """Return the identity of the message that is `offset` behind the page's first, or None if it has none."""
+        identity = _ENTRY.unpack_from(self.entries, offset * _ENTRY.size)[0] if offset < self.stored else ANONYMOUS
+        return None if identity == ANONYMOUS else identity
+
 
 decode_copied = msgspec.msgpack.Decoder(CopiedRecord).decode
 decode_page = msgspec.msgpack.Decoder(PageRecord).decode
@@ -98,6 +103,12 @@ def _change_count(state: State, change: int) -> None:
 def original_number(identity: bytes) -> int:
     """Return the sequence number of the original, which `api/repairs/copy_identities.py` puts into an identity."""
     return int.from_bytes(identity[11:18], "big")  # without its highest byte, which has a flag
+
+
+def start_of_page(page_key: bytes) -> tuple[int, int]:
+    """Return the queue number and the sequence number of a page's first stored copy."""
+    _, queue_number, number, _ = _PAGE_KEY.unpack(page_key)
+    return queue_number, number
 
 
 def source_key(page_key: bytes) -> bytes:

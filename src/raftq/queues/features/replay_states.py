@@ -5,6 +5,7 @@ reply cache gives it both properties that it needs: the first writer of a number
 defines what a state contains.
 """
 
+from collections.abc import Sequence
 from itertools import islice
 from typing import Final, override
 
@@ -96,6 +97,15 @@ class ReplayReads(Reads):
                 if live is not None and blocks.block_of(queue.number, live).enqueued_at_ms >= since_ms:
                     numbers.append(queue.number)
         return numbers
+
+    def copy_outcomes(self, key: str, identities: Sequence[bytes]) -> list[int | None]:
+        """Return for each identity the outcome that the queue would give a further copy, or None if it has got none."""
+        queues = self._queue_records(key)
+        if not queues:
+            return [None] * len(identities)
+
+        owner = copy_records.owner_of(self._state, queues[0])
+        return [copy_records.find(self._state, owner, identity) for identity in identities]
 
     def replay_state(self, replay: str) -> tuple[int, bytes | None]:
         """Return the number and the value of a replay's latest state. The value is None if there is none."""
