@@ -60,7 +60,8 @@ async def _end(ctx: RequestContext, view: View, request: RestoreRequest) -> Rest
     store = restore_runs.store_of(ctx, ctx.queue, request.id)
     run = store.latest
     if run is None or not target.is_kept_since(run.target):
-        detail = f"{target.name} was purged or deleted during the restore: repeat it, with --add."
+        advice = "repeat it" if request.id.startswith(copies.STRANDED) else "repeat it, with --add"
+        detail = f"{target.name} was purged or deleted during the restore: {advice}."
         raise Problem("conflict", detail, reason=EMPTIED)
 
     response, filled = restore_pages.describe(view, ctx.queue, request.id)

@@ -3,24 +3,31 @@
 # ruff: noqa: F811 - imported fixtures
 
 import itertools
+import random
 import shlex
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import msgspec
 import pytest
 
 from raftq import AsyncClient, NewMessage
+from raftq.api.http import identifiers
 from raftq.api.repairs import queue_copy, restore_pages
-from raftq.cli.backups import identified_pages
+from raftq.cli.backups import backup_age, identified_pages, restore_queue
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.queues import message_format, versions
+from raftq.node.offline.restore import incarnation_entry
+from raftq.queues import commands, message_format, versions
+from raftq.replication import entries
 from raftq.replication.commands import SetVersion
+from raftq.replication.entries import Clocks
 from raftq.replication.replica import NotLeader
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
 from tests.cli.queue_copy_helpers import as_command_of_0_10
 from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
 from tests.cli.restore_queue_helpers import BACKUP
+from tests.queues.conftest import Driver
 
 pytestmark = pytest.mark.sweep
 
@@ -102,12 +109,53 @@ async def test_again_also_enqueues_the_messages_that_the_queue_still_has(site):
     assert bodies(site) == [1, 1]
 
 
-async def test_another_clusters_message_at_the_same_position_is_not_taken_for_the_original(site, monkeypatch):
-    await send(site, 1)
-    site.back_up()
+def rename_cluster(site, monkeypatch):
     status = site.replica.status
     monkeypatch.setattr(site.replica, "status", lambda: msgspec.structs.replace(status(), cluster_id="other"))
-    assert ((await restore(site))["still_present"], bodies(site)) == (0, [1, 1])
+
+
+async def test_another_clusters_message_at_the_same_position_is_not_taken_for_the_original(site, monkeypatch):
+    other = Driver()
+    other.wall_ms = site.replica.clock_ms - 1
+    position = other.enqueue(b"2").messages()[0][:3]
+    monkeypatch.setattr(restore_queue, "open_backup", lambda _file: nullcontext(other.machine.view()))
+    rename_cluster(site, monkeypatch)
+
+    assert await site.send() == identifiers.message_id(*position)
+    assert ((await restore(site))["still_present"], bodies(site)) == (0, [1, 2])
+
+
+@pytest.mark.parametrize("seed", range(8))
+async def test_add_after_a_full_restore_returns_exactly_the_lost_jobs(site, monkeypatch, seed):
+    rand = random.Random(seed)
+    await site.client.define_queue("jobs", {"partitions": rand.choice([None, 2])})
+    ids = []
+    for body in range(8):
+        options = {"priority": 1, "delay_seconds": 60, "group": "a", "dedup_id": f"d{body}", "replace_key": f"r{body}"}
+        message = NewMessage(body=body, **dict(rand.sample(sorted(options.items()), rand.randint(0, 2))))
+        ids.append((await site.client.enqueue("jobs", [message])).messages[0].id)
+    site.back_up()
+
+    rename_cluster(site, monkeypatch)
+    first_entry = incarnation_entry(Clocks(0, 0), 0, restarts_retention=rand.random() < 0.5)
+    for command in entries.decode(first_entry, 1)[1]:
+        if not isinstance(step := commands.decode(command), SetVersion):
+            site.cluster.apply(step)
+    for message_id in (lost := rand.sample(ids, rand.randint(0, 4))):
+        await site.client.delete_message("jobs", message_id)
+    await send(site, 8)
+
+    for added in len(lost), 0:
+        ended = await site.repair("restore", "--json")
+        assert (ended.json["messages"], ended.error, sorted(bodies(site))) == (added, "", list(range(9)))
+
+
+async def test_add_warns_if_a_full_restore_may_have_reset_the_times_of_the_messages(site, monkeypatch):
+    await send(site, 1)
+    site.back_up()
+    rename_cluster(site, monkeypatch)
+    monkeypatch.setattr(backup_age, "time", SimpleNamespace(time=lambda: site.replica.clock_ms / 1000 - 3600))
+    assert "--reset-clock changes their times" in (await site.repair("restore")).error
 
 
 async def test_a_restore_skips_a_repetition_only_while_the_queue_has_it(site):

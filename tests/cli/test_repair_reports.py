@@ -146,14 +146,20 @@ async def test_a_restore_lists_pauses_and_dedup_ids_only_if_the_queue_has_lost_t
     assert ["pause them again" in out, "dedup ids of finished messages" in out] == [is_recreated] * 2
 
 
-async def test_a_restore_from_before_a_recovery_says_that_a_missing_job_may_be_in_the_queue(site, monkeypatch):
+async def test_a_restore_from_before_a_recovery_says_that_the_queue_still_has_the_job(site, monkeypatch):
     await site.send(dedup_id="a")
     site.back_up()
     status = site.replica.status
     monkeypatch.setattr(site.replica, "status", lambda: msgspec.structs.replace(status(), cluster_id="other"))
     ended = await site.repair("restore")
-    assert "may be the job itself" in ended.out.splitlines()[1]
-    assert "cannot recognize" in ended.error
+    assert (ended.out.splitlines()[1], ended.error) == ("skipped 1 message that jobs still has", "")
+
+
+async def test_a_restore_says_that_a_missing_job_may_be_in_the_queue_under_another_id(site):
+    await site.send(dedup_id="a")
+    await site.cause_need_for("restore")
+    await site.send(dedup_id="a")
+    assert "may be the job itself" in (await site.repair("restore")).out.splitlines()[1]
 
 
 async def test_a_restore_that_stops_names_the_undo_which_repeats_no_job(site):

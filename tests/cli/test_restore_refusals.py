@@ -7,6 +7,7 @@ import pytest
 from raftq import AsyncClient, NewMessage, NextMessage
 from raftq.cli.backups.queue_copy import QueueCopier
 from raftq.client.errors import Forbidden, error_for_refusal
+from raftq.queues import message_format
 from tests.api.token_helpers import bearer
 from tests.cli.queue_copy_helpers import PROVENANCE, scene  # noqa: F401 - fixtures
 
@@ -93,14 +94,33 @@ async def reject_two(scene, then):
     await scene.client.reject("orders", [each.receipt for each in await scene.client.lease("orders", max=2)])
 
 
-@pytest.mark.parametrize(("queues", "is_admin", "lost_origins"), [(["orders"], True, 0), ([], True, 2), ([], False, 2)])
-async def test_dead_letters_without_next_steps_are_restored_with_any_token(
-    scene, raftq, queues, is_admin, lost_origins
-):
+def origins(scene):
+    extensions = [message_format.extension_of(copy.message.data) for copy in scene.copy("default/other").messages]
+    return [extension.dead and extension.dead.queue for extension in extensions]
+
+
+async def test_a_token_for_a_queue_and_its_dead_letters_restores_them(scene, raftq):
     await reject_two(scene, then=[])
 
-    report = await restore_dead_letters(scene, raftq, *queues, is_admin=is_admin)
-    assert (report.messages, report.counts.get("origin", 0)) == (2, lost_origins)
+    await restore_dead_letters(scene, raftq, "orders")
+    assert origins(scene) == ["default/orders"] * 2
+
+
+@pytest.mark.parametrize("page_messages", [1, 100])
+@pytest.mark.parametrize(("queues", "is_admin"), [([], True), ([], False), (["orders"], False)])
+async def test_a_narrow_token_restores_no_dead_letter_without_its_origin(
+    scene, raftq, monkeypatch, queues, is_admin, page_messages
+):
+    monkeypatch.setattr("raftq.api.repairs.queue_copy.PAGE_MESSAGES", page_messages)
+    await scene.enqueue(NewMessage(body=0))
+    await reject_two(scene, then=[])
+
+    with pytest.raises(Forbidden, match=r"lacks .* To keep its origin, .* run the same command with --add"):
+        await restore_dead_letters(scene, raftq, *queues, is_admin=is_admin)
+    assert origins(scene) == ([None] if page_messages == 1 else [])
+
+    await restore_dead_letters(scene, raftq, "orders")
+    assert origins(scene) == [None, "default/orders", "default/orders"]
 
 
 @pytest.mark.parametrize(("queues", "is_admin"), [(["orders"], True), (["mails"], True), (["orders", "mails"], False)])
@@ -113,4 +133,5 @@ async def test_a_token_that_would_lose_the_chain_of_a_dead_letter_is_refused_and
         await restore_dead_letters(scene, raftq, *queues, is_admin=is_admin)
 
     report = await restore_dead_letters(scene, raftq, "orders", "mails")
-    assert (report.messages, report.counts.get("origin", 0), report.counts.get("chain", 0)) == (2, 0, 0)
+    assert (report.messages, origins(scene)) == (2, ["default/orders"] * 2)
+    assert [bool(copy.then) for copy in scene.copy("default/other").messages] == [True, False]

@@ -20,12 +20,18 @@ def backup_time_ms(head: SnapshotHead) -> int:
     return decode_clocks(head.clocks).wall_ms
 
 
+def is_ahead(wall_ms: int) -> bool:
+    """Return whether this time of a backup is so far ahead that a full restore advises --reset-clock."""
+    return wall_ms / 1000 - time.time() > _AHEAD_SECONDS_MAX
+
+
 def future_backup_warning(head: SnapshotHead, *, resets_clock: bool, is_single_node: bool) -> str:
     """Return what it means that the backup's time is ahead of this machine's clock, or "" if it is not."""
-    now = time.time()
-    if (seconds := backup_time_ms(head) / 1000 - now) <= _AHEAD_SECONDS_MAX:
+    if not is_ahead(backup_time_ms(head)):
         return ""
-    ahead = format_seconds(seconds)
+
+    now = time.time()
+    ahead = format_seconds(backup_time_ms(head) / 1000 - now)
     if resets_clock:
         return (
             f"Cluster time goes back by {ahead}. Delays, expiries, pauses and deduplication windows keep the time that "

@@ -4,7 +4,6 @@ import secrets
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
 import msgspec
@@ -17,7 +16,7 @@ from raftq.api.routes.messages.copies import WITH_IDENTITIES, CopyResult
 from raftq.cli.backups.copy_tracker import CopyTracker
 from raftq.cli.backups.provenance import Provenance
 from raftq.cli.backups.restore_target import RestoreTarget
-from raftq.client.errors import Forbidden, Refused
+from raftq.client.errors import Refused
 from raftq.queues.features.copy_records import KEEP_MS
 from raftq.queues.features.queue_export import MessageCopy
 from raftq.queues.features.replace_keys import FirstEnqueue
@@ -48,7 +47,7 @@ class IdentifiedPages:
         identity = copy_identities.of_copy(copy, source.scope_in(self._target.state), source.queue, salt)
         fields = identified_fields(copy, time.time() * 1000, self._target.kept_keys, identity, first)
         fields["dedup_expires_at_ms"] = copy.dedup_expires_ms
-        if self._target.is_own_backup and not salt:
+        if not salt:  # a message keeps its id and its time across a recovery or a full restore
             message = copy.message
             fields["original_id"] = identifiers.message_id(copy.queue_number, message.priority, message.number)
             fields["original_enqueued_at_ms"] = message.enqueued_at_ms
@@ -68,20 +67,12 @@ class IdentifiedPages:
         await self._client.begin_restore(self._target.name, self._restore_id, stage="end")
 
     async def _enqueue(self, queue: str, copies: list[dict[str, Any]], request_id: str) -> list[CopyResult]:
-        send = partial(
-            self._client.enqueue_copies,
+        results = await self._client.enqueue_copies(
+            queue,
+            copies,
             source=self._source_name,
             repair=self._kind,
             request_id=request_id,
             request_seconds=KEEP_MS / 1000,
         )
-        try:
-            results = await send(queue, copies)
-        except Forbidden:  # a dead letter can name its queue only if the token may send to that queue
-            if any(fields.get("dead_letter_then") for fields in copies):  # no later run could add these next steps
-                raise
-
-            for fields in copies:
-                fields["dead_letter"] = None
-            results = await send(queue, copies)
         return msgspec.convert(results, list[CopyResult])

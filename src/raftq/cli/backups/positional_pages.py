@@ -62,7 +62,7 @@ class PositionalPages:
         ids = await self._send_outgoing(page, outgoing, page_id, f"-{suffix}")
         newest = max(self._first_new_sequence)
         if any(int(new_id.partition("-")[0]) > newest for new_id in ids):
-            raise restore_target.emptied_meanwhile(self._target.name)
+            raise restore_target.emptied_meanwhile(self._target.name, is_stranded=self.is_stranded)
         self._count_repeated(sum(map(self._existed_before, ids)))
 
     async def finish(self) -> None:
@@ -130,8 +130,8 @@ class PositionalPages:
     async def _enqueue(
         self, queue: str, copies: list[dict[str, Any]], request_id: str, *, has_expired: bool
     ) -> list[CopyResult]:
-        # No ordinary enqueue can set a signal's value, or the next steps of a dead letter.
-        needs_copies = any("signal_json" in fields or fields.get("dead_letter_then") for fields in copies)
+        # No ordinary enqueue can set a signal's value, or the origin of a dead letter.
+        needs_copies = any("signal_json" in fields or fields["dead_letter"] for fields in copies)
         if self._sends_copies or needs_copies:
             try:
                 results = await self._client.enqueue_copies(
@@ -148,7 +148,6 @@ class PositionalPages:
             line = f"messages have expired, so this token cannot tell what the earlier run has put into {target}"
             raise Fatal(Exit.REFUSED, f"{line}: use a token with admin, or add --again, which may add messages twice")
         for fields in copies:
-            fields["dead_letter"] = None
             fields.pop("progress_json", None)
             fields["replace_key"] = None  # an ordinary enqueue would replace a newer message
         messages = [NewMessage(**_with_next_messages(as_new_message(fields))) for fields in copies]

@@ -23,13 +23,15 @@ class Provenance(NamedTuple):
     folders: Sequence[str] = ()
     #: The numbers of the restored queue or partitions, with which the ids of their messages begin.
     numbers: frozenset[int] = frozenset()
+    #: The cluster's time when the backup was made.
+    wall_ms: int = 0
 
     @classmethod
     def of(cls, content_id: str, head: SnapshotHead, view: View, key: str) -> Provenance:
         folders = membership.decode_base(head.membership)[1].folders() if head.membership else []
         keys = [f"{key}.{index}" for index in range(view.partitions(key) or 0)] or [key]
         numbers = frozenset(map(view.number_of, keys))
-        return cls(content_id, head.cluster_id, view.own_clock, view.names(key)[-1], folders, numbers)
+        return cls(content_id, head.cluster_id, view.own_clock, view.names(key)[-1], folders, numbers, view.wall_ms)
 
     def scope_in(self, state: restore_schemas.RestoreTarget) -> str:
         """Return the name of the backup's cluster in the identities of copies."""

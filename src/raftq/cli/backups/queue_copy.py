@@ -16,7 +16,7 @@ from raftq.api.repairs import signal_copy
 from raftq.api.repairs.decisions import KeyFacts, decide_keys
 from raftq.api.repairs.page_sender import Outgoing
 from raftq.api.repairs.queue_copy import CopyReport, DefinitionCopier, paginate, replace_key_warning
-from raftq.cli.backups import restore_target
+from raftq.cli.backups import backup_age, restore_target
 from raftq.cli.backups.identified_pages import IdentifiedPages
 from raftq.cli.backups.positional_pages import PositionalPages
 from raftq.cli.backups.provenance import Provenance
@@ -137,7 +137,7 @@ class QueueCopier:
             has_created=has_created,
         )
         if not state.partitions:
-            raise restore_target.emptied_meanwhile(name)
+            raise restore_target.emptied_meanwhile(name, is_stranded=self._is_stranded)
 
         has_identities = state.salt is not UNSET
         is_own_backup = has_identities and provenance.scope_in(state) == state.cluster_id
@@ -178,9 +178,13 @@ class QueueCopier:
         if target.is_own_backup or not target.may_have_originals or not both_have_messages:
             return
 
-        reason = "that needs a token with admin, from the first run on"
-        if target.has_identities:
-            reason = "the backup is of another cluster, or from before a recovery or a full restore"
+        if not target.has_identities:
+            reason = "that needs a token with admin, from the first run on"
+        elif backup_age.is_ahead(self._provenance.wall_ms):
+            reason = "the backup's time is ahead, and a full restore with --reset-clock changes their times"
+        else:
+            return
+
         echo(
             f"This restore cannot recognize the messages of the backup that {target.name} still has, "
             f"so they may run twice: {reason}.",
@@ -192,7 +196,7 @@ class QueueCopier:
             await self._copy_all(target, definition)
         except NotFound as error:
             if error.type.endswith("/unknown-queue") and error.fields.get("queue") == target.name:
-                raise restore_target.emptied_meanwhile(target.name) from error
+                raise restore_target.emptied_meanwhile(target.name, is_stranded=self._is_stranded) from error
             raise
 
     async def _copy_all(self, target: RestoreTarget, definition: DefinitionCopier) -> None:
@@ -272,9 +276,22 @@ class QueueCopier:
         self._note_chains(outgoing)
         self._warn_of_keys(target, outgoing)
         before = self.report.messages
-        await pages.send(page, outgoing, page_id, partition)
+        try:
+            await pages.send(page, outgoing, page_id, partition)
+        except Forbidden as error:
+            detail = f"{error.detail} {self._advice_for_forbidden(outgoing)}"
+            raise Forbidden(error.status, error.fields | {"detail": detail}) from error
+
         shared = [item for item in outgoing if item and item.source and self._may_be_in_target(item.source)]
         self.report.added_from_shared_time += min(len(shared), self.report.messages - before)
+
+    def _advice_for_forbidden(self, outgoing: Sequence[Outgoing | None]) -> str:
+        command = "the same command" if self._is_stranded else "the same command with --add"
+        advice = f"The restore of {self._target_name} is incomplete: to continue it, run {command} within 7 days."
+        if any(item and item.fields["dead_letter"] for item in outgoing):
+            rights = f"admin on {self._target_name}, and produce on the queue that it came from"
+            return f"To keep its origin, a dead letter needs {rights}. {advice}"
+        return advice
 
     def _note_chains(self, outgoing: Sequence[Outgoing | None]) -> None:
         for item in filter(None, outgoing):

@@ -98,5 +98,6 @@ async def begin(
     return state
 
 
-def emptied_meanwhile(queue: str) -> Fatal:
-    return Fatal(Exit.REFUSED, f"{queue} was purged or deleted during the restore: repeat it, with --add")
+def emptied_meanwhile(queue: str, *, is_stranded: bool) -> Fatal:
+    advice = "repeat it" if is_stranded else "repeat it, with --add"
+    return Fatal(Exit.REFUSED, f"{queue} was purged or deleted during the restore: {advice}")
