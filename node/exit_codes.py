@@ -42,7 +42,13 @@ class Exit(enum.IntEnum):
     OUTCOME_UNKNOWN = 31, "the response was lost: the request may have taken effect"
     UNFINISHED = 32, "`raftq write` was stopped before the end of the file; run it again to resume"
     REFUSED = 33, "the cluster refused the request; the message says why"
-    NOT_ALL = 34, "there was nothing to lease, a receipt was gone, or `raftq move` or `raftq stress` missed a message"
+    NOT_ALL = (
+        34,
+        (
+            "there was nothing to lease, a receipt was gone, `raftq move` or `raftq stress` missed a message, "
+            "or the file of `raftq backup --data` may lack one"
+        ),
+    )
     FILE_REFUSED = 35, "a file cannot be read or written, or its content is not acceptable"
     STUCK = 36, "`raftq why` found work that is stuck"
     NEEDED = 37, "the cluster needs the node now: do not restart it yet"

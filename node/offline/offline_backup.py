@@ -68,6 +68,16 @@ class OfflineBackup(NamedTuple):
     has_log: bool
     #: False if that log is unusable, or if damage hides its end, or if a later log could not be replayed.
     is_log_complete: bool
+    #: Whether the intact folders are a majority of the voters, and so have every committed entry.
+    has_majority: bool
+
+    @property
+    def may_lack_acknowledged(self) -> bool:
+        """Whether the cluster may have acknowledged a change that the backup lacks."""
+        if not self.is_log_complete or not self.has_majority:
+            return True
+        # A node with more memory may have applied an entry that raises MemoryError here.
+        return self.failed is not None and (self.failed.maybe_acknowledged > 0 or self.failed.error == MEMORY_ERROR)
 
 
 class _Folder(NamedTuple):
@@ -234,6 +244,7 @@ def _write_from(source: _Folder, folders: list[_Folder], work: Path, file: Path,
         )
     later = () if failed is None else tail.read(failed.index + 1)
     has_log = not isinstance(tail.folder.reader, TablesReader)
+    minority_warnings = _missing_majority(newest, folders)
     return OfflineBackup(
         head,
         source.summary.folder,
@@ -242,9 +253,10 @@ def _write_from(source: _Folder, folders: list[_Folder], work: Path, file: Path,
         tail.voided,
         failed,
         sum(len(entries.decode(content, 1)[1]) for content, _, _ in later if content[:1] == REGULAR),
-        warnings + _missing_majority(newest, folders),
+        warnings + minority_warnings,
         has_log=has_log,
         is_log_complete=has_log and tail.folder.reader.log.damage is None and newest.last_log_position <= tail.end,
+        has_majority=not minority_warnings,
     )
 
 

@@ -8,6 +8,7 @@ import pytest
 
 from raftq.cli.apply.export import read_cluster
 from raftq.cli.backups.expiring_queues import ExpiringQueues
+from raftq.cli.backups.table_scan import TableScan
 from raftq.client.client import AsyncClient
 from raftq.node.exit_codes import Exit
 from raftq.queues import commands as c
@@ -92,11 +93,13 @@ def test_a_restore_warns_of_dead_letters_past_their_inherited_retention(items_pe
     driver.enqueue(b"bad")
     driver.settle(driver.lease(), 0, kind=c.Reject)
 
-    queues = ExpiringQueues()
+    scan = TableScan()
+    queues = ExpiringQueues(scan)
     stored = sorted(driver.txn.values.items())
     items = [digest.SIZES.pack(len(key), len(value)) + key + value for key, value in stored]
     for start in range(0, len(items), items_per_chunk):
-        queues.on_chunk(b"".join(items[start : start + items_per_chunk]))
+        scan.on_chunk(b"".join(items[start : start + items_per_chunk]))
+    scan.finish()
 
     [line] = queues.lines(driver.wall_ms, driver.wall_ms + 5_000)
     assert line.startswith("  jobs.dead (retention 1")

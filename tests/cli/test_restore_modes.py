@@ -32,6 +32,7 @@ FLAGS = {
     "--at-ms": ("at_ms", NOW_MS),
     "--restart-retention": ("restarts_retention", True),
     "--reset-clock": ("resets_clock", True),
+    "--revoke": ("revoke", ["0123456789ab"]),
     "--queue": ("queue", "jobs"),
     "--as": ("target", "other"),
     "--add": ("adds", True),
@@ -43,13 +44,11 @@ FLAGS = {
     "--node-id": ("node_id", "n1"),
     "--data": ("data", "folder"),
 }
-#: The flags that a restore into a running cluster accepts, although they have no effect on it.
-IGNORED = {"--nodes", "--port", "--at-ms", "--restart-retention"}
 ACCEPTED = {
-    LocalRestore: {"--nodes", "--port", "--restart-retention", "--reset-clock", "--data"},
-    NodeRestore: {"--at-ms", "--restart-retention", "--reset-clock", "--config", "--node-id", "--data"},
-    QueueRestore: {"--queue", "--as", "--add", "--again", "--partial", "--config", *IGNORED},
-    StrandedRestore: {"--stranded", "--queue", "--since", "--again", "--partial", "--add", *IGNORED},
+    LocalRestore: {"--nodes", "--port", "--restart-retention", "--reset-clock", "--revoke", "--data"},
+    NodeRestore: {"--at-ms", "--restart-retention", "--reset-clock", "--revoke", "--config", "--node-id", "--data"},
+    QueueRestore: {"--queue", "--as", "--add", "--again", "--partial"},
+    StrandedRestore: {"--stranded", "--queue", "--since", "--again", "--partial"},
 }
 
 
@@ -103,7 +102,14 @@ def test_a_refusal_names_a_flag_that_is_wrong_or_missing():
 
 def test_each_restore_gets_the_values_of_its_flags():
     for flags, mode in outcomes():
-        start = ClusterStart(restarts_retention="--restart-retention" in flags, resets_clock="--reset-clock" in flags)
+        if isinstance(mode, str):
+            continue
+
+        start = ClusterStart(
+            restarts_retention="--restart-retention" in flags,
+            resets_clock="--reset-clock" in flags,
+            revoked=frozenset(["0123456789ab"] if "--revoke" in flags else []),
+        )
         copying = {"is_partial": "--partial" in flags, "again": "--again" in flags}
         match mode:
             case LocalRestore():
@@ -128,6 +134,21 @@ def test_each_restore_gets_the_values_of_its_flags():
 def test_a_variable_can_name_the_node_of_a_full_restore(variable):
     assert isinstance(choose(variables=[variable]), NodeRestore)
     assert isinstance(choose("--queue", variables=[variable]), QueueRestore)
+
+
+@pytest.mark.parametrize(
+    ("lists", "ids"), [([""], ""), (["{a},{b}"], "ab"), (["{b}, {a},"], "ab"), (["{a}", "", "{b},{a}"], "ab")]
+)
+def test_all_lists_of_revoked_tokens_count(lists, ids):
+    mode = choose(revoke=[text.format(a="a" * 12, b="b" * 12) for text in lists])
+    assert mode.start.revoked == {letter * 12 for letter in ids}
+
+
+@pytest.mark.parametrize("wrong", ["0123456789a", "shop", "rq_0123456789ab_secret"])
+def test_a_mistyped_token_id_is_refused_and_not_printed(wrong):
+    with pytest.raises(click.UsageError, match="12 hex digits") as refusal:
+        choose(revoke=[f"{'a' * 12},{wrong}"])
+    assert wrong not in refusal.value.message
 
 
 def test_a_setting_that_is_not_given_is_no_flag():

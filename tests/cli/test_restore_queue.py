@@ -131,7 +131,7 @@ async def test_every_restore_prints_the_time_of_the_backup_and_a_warning(raftq: 
         when = format_utc(view.wall_ms)
     ended = await raftq("restore", str(BACKUP), *how)
     assert (ended.code, when in ended.out, "finished after that will run again" in ended.out) == (0, True, True), ended
-    assert ("revoked after the backup are valid again" in ended.out) == ("--node-id" in how)
+    assert ("These tokens of the backup stay valid" in ended.out) == ("--queue" not in how)
     if "n1" in how:
         ended = await raftq("recover", "--data", "n1", "--yes")
         assert (ended.code, when in ended.out, "may run again" in ended.out) == (0, True, True), ended

@@ -48,7 +48,9 @@ async def test_a_token_is_made_used_listed_and_revoked(raftq: Raftq, admin: str,
     shown = await raftq("tokens", "show", token_id)
     assert "produce:orders.* consume:jobs" in shown.out
     assert secret not in shown.out
-    assert (await raftq("tokens", "revoke", token_id)).out == f"revoked {token_id}\n"
+    revoked = await raftq("tokens", "revoke", token_id)
+    assert revoked.out == f"revoked {token_id}\n"
+    assert f"make a new backup, and restore an earlier one only with --revoke {token_id}" in revoked.error
     gone = await raftq("enqueue", "orders.a", "hello", "--token-file", "app")
     assert (gone.code, "set RAFTQ_TOKEN, or add --token-file FILE" in gone.error) == (Exit.REFUSED, True)
     assert secret not in gone.error

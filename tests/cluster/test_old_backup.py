@@ -29,6 +29,7 @@ def test_a_restore_says_what_will_expire_and_can_keep_it(tmp_path):
     warned = raftq("restore", backup, *node, "--data", tmp_path / "warned").stdout
     assert re.search(r"invoices \(retention 30.*: all 1 messages will be discarded", warned), warned
     assert ("mails" in warned, "--restart-retention --at-ms" in warned) == (False, True)
+    assert "raftq restore FILE --queue NAME --add" in warned
     assert "add --at-ms" in raftq("restore", backup, *node, "--data", tmp_path / "kept", "--restart-retention").stderr
 
     later_ms = time.time_ns() // 1_000_000 + 86_400_000

@@ -22,7 +22,9 @@ RUNBOOKS = dict(
     section.split("\n", 1) for section in (ROOT / "docs" / "runbooks.md").read_text(encoding="utf-8").split("\n## ")[1:]
 )
 #: A call of `raftq` in a line of shell code, up to the next operator or comment.
-_CALL = re.compile(r"(?:^ *|[|;&] |\$ |until |sudo -u raftq )raftq ([a-z][^|;&>#\n]*)", re.MULTILINE)
+_CALL = re.compile(r"(?:^ *|[|;&] |\$ |until |sudo -u raftq )raftq ([a-z][^|;&<>#\n]*)", re.MULTILINE)
+#: A word that the shell passes only if a variable is not empty.
+_OPTIONAL_WORD = re.compile(r"\$\{\w+:\+([^}]+)\}")
 
 
 def test_there_is_one_runbook_for_each_alert() -> None:
@@ -53,7 +55,7 @@ def parse(call: str, *, is_complete: bool) -> None:
 
     Running text often names a command without its arguments, so only a complete call must have the required ones.
     """
-    words = shlex.split(call)
+    words = shlex.split(_OPTIONAL_WORD.sub(r"\1", call))
     command: click.Command = raftq
     context = click.Context(command)
     while isinstance(command, click.Group) and words and not words[0].startswith("-"):

@@ -26,6 +26,28 @@ def test_the_pasted_restore_starts_the_cluster_only_if_every_node_has_the_data(f
     assert ("setup deploy orders-2" in done.stdout.splitlines()) == (failing == "none")
 
 
+@pytest.mark.parametrize("revoked", ["", "3f9c0a71be42,c81d5e60a9f7"])
+@pytest.mark.parametrize(
+    ("step", "count"), [(Step.RESTORE, 3), (ComposeStep.RESTORE, 4), (KubernetesStep.RESTORE, 4)], ids=str
+)
+def test_a_pasted_restore_passes_the_revoked_tokens_to_its_trial_and_to_each_node(
+    tmp_path: Path, step: ManualBlock, count: int, revoked: str
+) -> None:
+    """An empty list must pass no option, because a rollback runs the block with an older release."""
+    (tmp_path / "deploy").symlink_to(ROOT / "deploy")
+    (tmp_path / "backup.raftq").touch()
+    names = "raftq", "ssh", "kubectl", "compose", "offline", "sh"
+    stand_ins = "".join(f'{name}() {{ echo "$*" >&2; }}\n' for name in names)
+
+    script = f"set -u; {stand_ins}backup=backup.raftq revoked={revoked}\n{step.script}"
+    environment = os.environ | {"HOME": str(tmp_path)}
+    done = subprocess.run(["bash", "-c", script], cwd=tmp_path, env=environment, capture_output=True, text=True)
+
+    restores = [words for words in map(str.split, done.stderr.splitlines()) if "restore" in words]
+    options = [[word for word in words if word.startswith("--revoke")] for words in restores]
+    assert options == [[f"--revoke={revoked}"] if revoked else []] * count
+
+
 @pytest.mark.parametrize("step", [*KubernetesStep, *ComposeStep, *NodeStep], ids=str)
 def test_the_manual_has_valid_commands_for_containers(step: ManualBlock) -> None:
     subprocess.run(["bash", "-n"], input=step.script, text=True, check=True)

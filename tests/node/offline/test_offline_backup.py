@@ -1,6 +1,7 @@
 """`raftq backup --data` on the folders of stopped nodes."""
 
 import json
+import random
 import shutil
 from collections.abc import Callable
 from contextlib import closing
@@ -67,17 +68,31 @@ def arguments(file: Path | str, *folders: Path) -> list[str]:
     return ["backup", str(file), *[word for folder in folders for word in ("--data", str(folder))]]
 
 
+def exit_code(command: list[str]) -> int:
+    """Raises Fatal if no backup was saved."""
+    try:
+        return run(command)
+    except Fatal as error:
+        if error.code is not Exit.NOT_ALL:
+            raise
+        return error.code
+
+
 @pytest.fixture
 def backup(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Backup:
-    """Return a function that backs up folders, and returns the bodies of the queue and the command's result."""
+    """Return a function that backs up folders, and returns the bodies of the queue and the command's result.
+
+    The result also has the `exit_code`.
+    """
 
     def make(*folders: Path) -> tuple[list[bytes], dict[str, Any]]:
         before = [files(folder) for folder in folders]
-        assert run([*arguments(tmp_path / "backup", *folders), "--json"]) == 0
+        code = exit_code([*arguments(tmp_path / "backup", *folders), "--json"])
         assert [files(folder) for folder in folders] == before
         with open_backup(tmp_path / "backup") as view:
             found = view.peek(QUEUE, "any", 100)[0]
-        return [message_format.unpack_message(item.data).body for item in found], json.loads(capsys.readouterr().out)
+        result = json.loads(capsys.readouterr().out) | {"exit_code": code}
+        return [message_format.unpack_message(item.data).body for item in found], result
 
     return make
 
@@ -98,7 +113,7 @@ def test_the_most_up_to_date_log_is_replayed_beyond_its_commit_index(tmp_path: P
     bodies, result = backup(longer, later)
     assert bodies == [b"1", b"2"]
     assert (result["index"], result["tables_from"], result["log_from"]) == (4, str(longer), str(later))
-    assert (result["failed"], result["warnings"]) == (None, [])
+    assert (result["failed"], result["warnings"], result["exit_code"]) == (None, [], 0)
 
 
 @pytest.mark.usefixtures("usual_umask")
@@ -112,8 +127,10 @@ def test_a_new_backup_is_private_and_a_replaced_one_keeps_its_mode(tmp_path: Pat
     assert file.stat().st_mode & 0o777 == 0o640
 
 
-def test_a_minority_of_folders_gets_a_warning(tmp_path: Path, backup: Backup) -> None:
-    [warning] = backup(folder_of(tmp_path / "n1", entry(put(b"1"))))[1]["warnings"]
+def test_a_minority_of_folders_gets_a_warning_and_no_success(tmp_path: Path, backup: Backup) -> None:
+    bodies, result = backup(folder_of(tmp_path / "n1", entry(put(b"1"))))
+    assert (bodies, result["exit_code"]) == ([b"1"], Exit.NOT_ALL)
+    [warning] = result["warnings"]
     assert warning.endswith("acknowledged changes may be missing: add the data folders of n2, n3")
 
 
@@ -123,8 +140,8 @@ def test_commands_before_a_failure_are_kept_if_a_node_may_have_responded(
     version: int, kept: list[bytes], tmp_path: Path, backup: Backup
 ) -> None:
     log = entry(SetVersion(version), put(b"1")), entry(put(b"2"), BAD, put(b"3")), entry(put(b"4"), put(b"5"))
-    bodies, result = backup(folder_of(tmp_path / "n1", *log))
-    assert bodies == [b"1", *kept]
+    bodies, result = backup(folder_of(tmp_path / "n1", *log), folder_of(tmp_path / "n2", *log))
+    assert (bodies, result["exit_code"]) == ([b"1", *kept], 0)
     counts = {"commands": 3, "kept": len(kept), "maybe_acknowledged": 0, "later_commands": 2}
     assert result["failed"] == {"index": 4, "error": "KeyError", **counts}
 
@@ -135,11 +152,11 @@ def test_an_entry_that_raises_memory_error_is_left_out_only_with_the_flag(tmp_pa
 
     monkeypatch.setitem(HANDLERS, PurgeQueue, handler)
     log = entry(SetVersion(13), put(b"1")), entry(put(b"2"), BAD), entry(put(b"3"))
-    command = arguments(tmp_path / "backup", folder_of(tmp_path / "n1", *log))
+    command = arguments(tmp_path / "backup", folder_of(tmp_path / "n1", *log), folder_of(tmp_path / "n2", *log))
     with pytest.raises(Fatal, match=r"add --stop-at-memory-error.* with 3 commands") as refusal:
         run(command)
     assert (refusal.value.code, (tmp_path / "backup").exists()) == (Exit.NO_MEMORY, False)
-    assert run([*command, "--stop-at-memory-error"]) == 0
+    assert exit_code([*command, "--stop-at-memory-error"]) == Exit.NOT_ALL
     assert "Left out: 2 of its 2 commands, and 1 commands of later entries" in capsys.readouterr().out
     with open_backup(tmp_path / "backup") as view:
         assert len(view.peek(QUEUE, "any", 100)[0]) == 1
@@ -156,8 +173,9 @@ def test_a_failure_at_the_end_of_an_entry_keeps_the_commands_before_its_cause(
 
     monkeypatch.setattr(Machine, "end_entry", failing)
     log = entry(put(b"1"), put(b"2"), put(b"3"), put(b"x", "default/other"), put(b"4"))
-    bodies, result = backup(folder_of(tmp_path / "n1", log))
+    bodies, result = backup(folder_of(tmp_path / "n1", log), folder_of(tmp_path / "n2", log))
     assert (bodies, result["failed"]["maybe_acknowledged"]) == ([b"1", b"2", b"3"], 2)
+    assert result["exit_code"] == Exit.NOT_ALL
 
 
 def test_a_folder_that_has_passed_the_failing_entry_is_preferred(
@@ -219,7 +237,7 @@ def test_unsuitable_arguments_are_refused(tmp_path: Path) -> None:
 
 
 def test_the_backup_can_go_to_standard_output(tmp_path: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
-    assert run(arguments("-", folder_of(tmp_path / "n1", entry(put(b"1"))))) == 0
+    assert run(arguments("-", folder_of(tmp_path / "n1", entry(put(b"1"))), folder_of(tmp_path / "n2"))) == 0
     printed = capfdbinary.readouterr()
     (tmp_path / "backup").write_bytes(printed.out)
     assert snapshot.check(tmp_path / "backup").index == 3
@@ -288,5 +306,32 @@ def test_a_log_with_damage_in_the_middle_is_not_reported_as_complete(tmp_path, b
     bodies, result = backup(folder)
     assert (bodies, result["log_complete"]) == ([b"1"], False)
     assert result["warnings"][-1].endswith("add the data folders of n2, n3")
-    assert run(arguments(tmp_path / "backup", folder)) == 0
+    assert exit_code(arguments(tmp_path / "backup", folder)) == Exit.NOT_ALL
     assert capsys.readouterr().out.splitlines()[-1].startswith("The log could not be read to its end")
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_backup_succeeds_only_if_it_has_every_message(tmp_path: Path, backup: Backup, seed: int) -> None:
+    """Two of three nodes have confirmed all messages. Any folder may be left out, or have a damaged log."""
+    rand = random.Random(seed)
+    confirmed = [f"message {number}".encode() for number in range(5)]
+    lengths = rand.sample([5, 5, rand.randint(1, 5)], 3)
+
+    folders = []
+    intact_count = 0
+    for name, length in list(zip(("n1", "n2", "n3"), lengths, strict=True))[: rand.randint(1, 3)]:
+        folders.append(folder := folder_of(tmp_path / name))
+        with closing(Environment(folder)) as environment:
+            for index, body in enumerate(confirmed[:length], 3):
+                environment.log.append(Record(index, [(1, entry(put(body)))], {}, 1))
+
+        # Damage in the last record looks like a write that a power cut has torn.
+        if length > 1 and rand.random() < 0.3:
+            segment = max(folder.glob("log.*/*.wal"))
+            segment.write_bytes(segment.read_bytes().replace(rand.choice(confirmed[: length - 1]), b"x" * 9))
+        else:
+            intact_count += 1
+
+    bodies, result = backup(*folders)
+    assert result["exit_code"] == (0 if intact_count >= 2 else Exit.NOT_ALL)
+    assert bodies == confirmed or result["exit_code"] == Exit.NOT_ALL

@@ -17,6 +17,7 @@ from raftq.cli.common.connection import (
     print_result,
 )
 from raftq.cli.common.option_types import FILE, DurationOrTime
+from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_utc, print_table
 from raftq.client.models import Grant, Token
@@ -116,10 +117,15 @@ def show(token_id: str) -> None:
 @click.argument("token_id", metavar="ID")
 @connection_options
 def revoke(token_id: str) -> None:
-    """Revoke a token. The cluster refuses it from then on."""
+    """Revoke a token. The cluster refuses it from then on.
+
+    Earlier backups still have the token. Make a new backup, and restore an earlier one only with --revoke ID.
+    """
     hints = ErrorHints(unknown="check with raftq tokens list")
     call_cluster(lambda client: client.revoke_token(_validate_token_id(token_id)), hints=hints)
     print_result({"id": token_id}, f"revoked {token_id}")
+    advice = f"make a new backup, and restore an earlier one only with --revoke {token_id}"
+    echo(f"Earlier backups still have this token: {advice}", err=True)
 
 
 @tokens.command()

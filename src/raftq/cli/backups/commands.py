@@ -83,7 +83,8 @@ def backup(file: Path, folders: tuple[Path, ...], stop_at_memory_error: bool) ->
     another cluster, or if FILE is no plain backup, the old file is kept as FILE.kept-1, and so on.
 
     With --data, the backup is made from the data folders of stopped nodes, without changing the folders. It includes
-    their log up to the first command that cannot be applied. The output says what was left out.
+    their log up to the first command that cannot be applied. The output says what was left out. If the backup may
+    lack confirmed changes, it is saved, but the exit code is 34.
     """
     if folders:
         _backup_offline(file, folders, stop_at_memory_error)
@@ -165,6 +166,10 @@ def _backup_offline(file: Path, given: Sequence[Path], stop_at_memory_error: boo
         restore.verify_backup(staging)
         size = staging.stat().st_size
     print_report(saved, None if is_stream else str(file), size)
+
+    if saved.may_lack_acknowledged:
+        line = "the backup is saved, but may lack confirmed messages"
+        raise Fatal(Exit.NOT_ALL, f"{line}: keep the data folders, and add those of other nodes if you have any")
 
 
 @contextmanager
@@ -264,6 +269,13 @@ def _standard_output() -> Iterator[_CountingWriter]:
     help="Start from the time of the restore, although the clocks were ahead when FILE was made. Includes "
     "--restart-retention. For a single node, this needs --at-ms.",
 )
+@click.option(
+    "--revoke",
+    multiple=True,
+    metavar="ID,...",
+    help="Revoke these tokens in the new cluster, as its first action. Name all that were revoked after the backup, "
+    "and the same on every node. The list may be empty.",
+)
 @queue_option("--queue", help="Restore only this queue, into the running cluster at --url.")
 @click.option("--as", "target", metavar="NAME", help="With --queue: restore the queue under this name.  [its old name]")
 @click.option(
@@ -271,8 +283,8 @@ def _standard_output() -> Iterator[_CountingWriter]:
     "adds",
     is_flag=True,
     help="With --queue: add the messages to an existing queue. Messages that a restore or an undo has added to it "
-    "within 7 days are left out. So are those that it still has, if the backup is of this cluster, "
-    "and the token has admin. Otherwise the command warns, and adds them again.",
+    "within 7 days are left out. So are those that it still has under the same id, also after a full restore. That "
+    "needs a token with admin: otherwise the command warns, and adds them again.",
 )
 @click.option(
     "--again",
@@ -310,7 +322,8 @@ def restore(file: Path, **options: Any) -> None:
 
     The new cluster has all messages of the backup, but discards those that are past their queue's retention. The
     command first lists these queues. Messages that were leased are ready again, and receipts of the old cluster return
-    `gone`. Work that was finished after the backup runs again. If FILE is -, the backup comes from standard input.
+    `gone`. Work that was finished after the backup runs again. The command lists the backup's tokens, which are valid
+    unless you name them in --revoke. If FILE is -, the backup comes from standard input.
 
     With --queue, the command restores one queue into a running cluster instead. It restores the queue's settings and
     subscriptions, and enqueues its messages again, with new ids. It prints what it could not restore.

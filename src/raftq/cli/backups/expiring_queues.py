@@ -3,16 +3,15 @@
 from collections.abc import Iterator
 from typing import Final
 
+from raftq.cli.backups.table_scan import TableScan
 from raftq.cli.common.table_output import format_seconds
 from raftq.queues import keys, records
 from raftq.queues.inherited_retention import INHERITANCE, decode_inheritance
 from raftq.queues.records import QueueRecord
-from raftq.storage import digest
 
 #: A restore and the start of its nodes take time, so messages that expire this soon are reported too.
 _SOON_MS: Final = 3_600_000
 _LISTED_MAX: Final = 20
-_TABLES: Final = (keys.QUEUE, INHERITANCE)
 
 
 def _has_messages(queue: QueueRecord) -> bool:
@@ -20,32 +19,25 @@ def _has_messages(queue: QueueRecord) -> bool:
 
 
 class ExpiringQueues:
-    def __init__(self) -> None:
+    def __init__(self, scan: TableScan) -> None:
         #: The queues that have messages.
         self._queues: list[QueueRecord] = []
         self._inherited_ms: dict[str, int | None] = {}
-        self._previous = b""
+        scan.add_table(keys.QUEUE, self._on_queue)
+        scan.add_table(INHERITANCE, self._on_inheritance)
 
-    def on_chunk(self, chunk: bytes) -> None:
-        """Take the next chunk of the backup. Only those that can contain the needed tables are unpacked."""
-        self._read(self._previous, digest.first_key(chunk) if chunk else b"")
-        self._previous = chunk
+    def _on_queue(self, _key: bytes, value: bytes) -> None:
+        if _has_messages(queue := records.decode_queue(value)):
+            self._queues.append(queue)
 
-    def _read(self, chunk: bytes, next_key: bytes) -> None:
-        if not chunk or not any(digest.first_key(chunk)[:1] <= table <= next_key for table in _TABLES):
-            return
-        for key, value in digest.unpack_chunk(chunk):
-            if key[:1] == INHERITANCE:
-                self._inherited_ms[key[1:].decode()] = decode_inheritance(value).retention_ms
-            elif key[:1] == keys.QUEUE and _has_messages(queue := records.decode_queue(value)):
-                self._queues.append(queue)
+    def _on_inheritance(self, key: bytes, value: bytes) -> None:
+        self._inherited_ms[key.decode()] = decode_inheritance(value).retention_ms
 
     def lines(self, backup_ms: int, now_ms: int, restarted_ms: int | None = None) -> list[str]:
-        """Return a line for each affected queue. Call it once, after the last chunk.
+        """Return a line for each affected queue. Call it once, after the scan.
 
         If the retention restarts at `restarted_ms`, only queues whose new period has already ended are affected.
         """
-        self._read(self._previous, b"\xff")
         self._queues = [queue for queue in self._queues if self._retention_ms(queue) is not None]
         if restarted_ms is not None:
             elapsed_ms = now_ms - restarted_ms

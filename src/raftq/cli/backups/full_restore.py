@@ -4,9 +4,11 @@ import time
 from pathlib import Path
 
 from raftq.cli.backups.backup_age import backup_time_ms, backup_warning, future_backup_warning
+from raftq.cli.backups.backup_tokens import BackupTokens
 from raftq.cli.backups.expiring_queues import ExpiringQueues
 from raftq.cli.backups.piped_backup import rereadable_file
 from raftq.cli.backups.restore_modes import ClusterStart, LocalRestore, NodeRestore
+from raftq.cli.backups.table_scan import TableScan
 from raftq.cli.cluster.node import load_config
 from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
@@ -23,6 +25,7 @@ def restore_node(file: Path, mode: NodeRestore) -> None:
         raise Fatal(Exit.CONFIG, "a restored node starts a new cluster and cannot join another one: leave out join")
 
     with restore.guard_empty_folder(node_config.data), rereadable_file(file, node_config.data) as backup_file:
+        head, token_lines = _verify(backup_file, mode.start, at_ms=mode.at_ms)
         head, identity = restore.restore_node(
             backup_file,
             node_config.data,
@@ -32,11 +35,11 @@ def restore_node(file: Path, mode: NodeRestore) -> None:
             wall_ms=mode.at_ms,
             restarts_retention=mode.start.restarts_retention,
             resets_clock=mode.start.resets_clock,
-            head=_verify(backup_file, mode.start, at_ms=mode.at_ms),
+            revoked=mode.start.revoked,
+            head=head,
         )
 
-    echo(backup_warning(head))
-    echo("Tokens that were revoked after the backup are valid again: revoke them before clients can connect.")
+    echo("\n".join([backup_warning(head), *token_lines]))
     echo(
         f"{node_config.data} is {node_config.node_id} of the new cluster {node_config.cluster_id}, "
         f"with the data of {head.cluster_id} at entry {head.index:,}. "
@@ -49,7 +52,7 @@ def restore_local(file: Path, mode: LocalRestore) -> None:
     """Raises Fatal."""
     data = text_files.expand_path(mode.data)
     with rereadable_file(file, data) as backup_file:
-        head = _verify(backup_file, mode.start, at_ms=None)
+        head, token_lines = _verify(backup_file, mode.start, at_ms=None)
         state, _ = restore.restore_local_cluster(
             backup_file,
             data,
@@ -57,10 +60,11 @@ def restore_local(file: Path, mode: LocalRestore) -> None:
             mode.port,
             restarts_retention=mode.start.restarts_retention,
             resets_clock=mode.start.resets_clock,
+            revoked=mode.start.revoked,
             head=head,
         )
 
-    echo(backup_warning(head))
+    echo("\n".join([backup_warning(head), *token_lines]))
     size = "1 node" if mode.nodes == 1 else f"{mode.nodes} nodes"
     echo(
         f"{data} is the new cluster {state.cluster_id} of {size}, with the data of {head.cluster_id} at entry "
@@ -68,14 +72,19 @@ def restore_local(file: Path, mode: LocalRestore) -> None:
     )
 
 
-def _verify(file: Path, start: ClusterStart, *, at_ms: int | None) -> SnapshotHead:
+def _verify(file: Path, start: ClusterStart, *, at_ms: int | None) -> tuple[SnapshotHead, list[str]]:
     """Verify the backup, and print what its time means for the new cluster. Raises Fatal.
 
-    `at_ms` is None for a local cluster, which is restored at the present time.
+    Return its head, and the report on its tokens. `at_ms` is None for a local cluster, which is restored at the present
+    time.
     """
-    queues = ExpiringQueues()
+    scan = TableScan()
+    queues = ExpiringQueues(scan)
+    tokens = BackupTokens(scan)
     now_ms = time.time_ns() // 1_000_000
-    head = restore.verify_restorable(file, queues.on_chunk)
+    head = restore.verify_restorable(file, scan.on_chunk)
+    scan.finish()
+
     is_single_node = at_ms is not None
     if warning := future_backup_warning(head, resets_clock=start.resets_clock, is_single_node=is_single_node):
         echo(warning)
@@ -88,4 +97,8 @@ def _verify(file: Path, start: ClusterStart, *, at_ms: int | None) -> SnapshotHe
         echo("Warning: these messages are past their retention when the new cluster starts, or within an hour:")
         echo("\n".join(lines))
         echo(f"To keep them, do not start this cluster. Restore into empty folders again, with {flags}.")
-    return head
+        echo(
+            "If it has started, raftq restore FILE --queue NAME --add returns the discarded ones. "
+            "Run that before workers connect, because it also returns the jobs that they have finished."
+        )
+    return head, tokens.lines(start.revoked, now_ms)

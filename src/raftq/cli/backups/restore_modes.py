@@ -1,6 +1,7 @@
 """Decides which of four restores the flags of `raftq restore` ask for. Nothing here reads a file, a clock or a node."""
 
-from collections.abc import Container, Mapping
+import re
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from datetime import datetime
 from pathlib import Path
@@ -16,6 +17,7 @@ from raftq.node.settings import config_sources
 _RESET_TOLERANCE_MS: Final = 86_400_000
 #: The year 2286. A larger --at-ms is in microseconds or nanoseconds, and would end every delay, retention and token.
 _AT_MS_MAX: Final = 10**13
+_TOKEN_ID: Final = re.compile(r"[0-9a-f]{12}")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -27,6 +29,8 @@ class RestoreFlags:
     at_ms: int | None = None
     restarts_retention: bool = False
     resets_clock: bool = False
+    #: The value of each --revoke.
+    revoke: Sequence[str] = ()
     queue: str | None = None
     target: str | None = None
     adds: bool = False
@@ -53,6 +57,8 @@ class ClusterStart:
 
     restarts_retention: bool
     resets_clock: bool
+    #: The ids of the tokens to revoke.
+    revoked: frozenset[str] = frozenset()
 
     @property
     def retention_flag(self) -> str | None:
@@ -119,10 +125,19 @@ def choose_mode(flags: RestoreFlags, variables: Container[str], now_ms: int) -> 
         return _queue_restore(flags, flags.queue)
 
     _refuse_flags_of_running_cluster(flags)
-    start = ClusterStart(restarts_retention=flags.restarts_retention, resets_clock=flags.resets_clock)
+    revoked = _token_ids(flags.revoke)
+    start = ClusterStart(restarts_retention=flags.restarts_retention, resets_clock=flags.resets_clock, revoked=revoked)
     if _names_a_node(flags, variables):
         return _node_restore(flags, start, now_ms)
     return _local_restore(flags, start)
+
+
+def _token_ids(lists: Sequence[str]) -> frozenset[str]:
+    ids = frozenset(" ".join(lists).replace(",", " ").split())
+    if not all(map(_TOKEN_ID.fullmatch, ids)):  # the value is not shown, because it may be a secret token
+        line = "--revoke takes ids of tokens, separated by commas"
+        raise click.UsageError(f"{line}: each has 12 hex digits, and is the middle of rq_ID_SECRET")
+    return ids
 
 
 def _names_a_node(flags: RestoreFlags, variables: Container[str]) -> bool:
@@ -132,24 +147,22 @@ def _names_a_node(flags: RestoreFlags, variables: Container[str]) -> bool:
 
 
 def _stranded_restore(flags: RestoreFlags) -> StrandedRestore:
-    _refuse_flags_of_new_cluster(flags)
-    wrong = [config_sources.flag(name) for name in flags.settings]
+    wrong = _flags_of_new_cluster(flags)
     if flags.target is not None:
         wrong.append("--as")
-    if flags.config_file is not None:
-        wrong.append("--config")
+    if flags.adds:
+        wrong.append("--add")
     if wrong:
-        raise click.UsageError(f"--stranded adds to the queues of a running cluster: leave out {wrong[0]}")
+        raise click.UsageError(f"--stranded adds to the queues of a running cluster: leave out {', '.join(wrong)}")
 
     since_ms = None if flags.since is None else max(round(flags.since.timestamp() * 1000), 0)
     return StrandedRestore(queue=flags.queue, since_ms=since_ms, is_partial=flags.is_partial, again=flags.again)
 
 
 def _queue_restore(flags: RestoreFlags, queue: str) -> QueueRestore:
-    _refuse_flags_of_new_cluster(flags)
     _refuse_since(flags)
-    if wrong := [config_sources.flag(name) for name in flags.settings]:
-        raise click.UsageError(f"--queue restores into a running cluster: leave out {wrong[0]}")
+    if wrong := _flags_of_new_cluster(flags):
+        raise click.UsageError(f"--queue restores into a running cluster, at --url: leave out {', '.join(wrong)}")
 
     target = flags.target or queue
     return QueueRestore(queue=queue, target=target, adds=flags.adds, is_partial=flags.is_partial, again=flags.again)
@@ -181,9 +194,18 @@ def _local_restore(flags: RestoreFlags, start: ClusterStart) -> LocalRestore:
     return LocalRestore(start=start, data=data, nodes=flags.nodes or 3, port=port)
 
 
-def _refuse_flags_of_new_cluster(flags: RestoreFlags) -> None:
-    if flags.resets_clock:
-        raise click.UsageError("--reset-clock is for a new cluster: leave it out, or leave out --queue and --stranded")
+def _flags_of_new_cluster(flags: RestoreFlags) -> list[str]:
+    """Return the given flags that only a full restore uses."""
+    is_given = {
+        "--nodes": flags.nodes is not None,
+        "--port": flags.port is not None,
+        "--at-ms": flags.at_ms is not None,
+        "--restart-retention": flags.restarts_retention,
+        "--reset-clock": flags.resets_clock,
+        "--revoke": bool(flags.revoke),
+        "--config": flags.config_file is not None,
+    }
+    return [*(flag for flag, given in is_given.items() if given), *map(config_sources.flag, flags.settings)]
 
 
 def _refuse_flags_of_running_cluster(flags: RestoreFlags) -> None:
