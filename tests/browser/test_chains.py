@@ -53,7 +53,7 @@ def test_the_first_step_of_a_chain_cancels_the_step_that_waits(page: Any, url: s
     client.ack("chain-steps", [client.lease("chain-steps")[0].receipt])
 
     page.goto(f"{url}/#/messages/{first.id}")
-    for text in "Its chain has failed", "Nothing was cancelled":
+    for text in "Its chain was cancelled", "Nothing was cancelled":
         page.get_by_role("button", name="Cancel the chain").click()
         page.get_by_role("dialog").get_by_role("button", name="Cancel the chain").click()
         see(page, text)

@@ -18,11 +18,15 @@ from raftq.api.request.moved_jobs import may_read, may_read_content
 from raftq.api.routes.messages import job_status, message_content
 from raftq.queues import message_format
 from raftq.queues.blocks import Block
+from raftq.queues.features.batches.part_reads import NextStep
+from raftq.queues.records import MessagePosition
 
 #: The arguments of a finished step are only in the archive. A request searches it for at most this many steps.
 _ARCHIVED_MAX: Final = 10
 #: Maximum number of unsent steps that are listed after a step.
 _UNSENT_MAX: Final = 20
+#: How the reason of a step begins whose chain has ended by a cancellation.
+_CANCELLED: Final = "cancelled"
 _CONDITIONS: Final = {"succeeded": "succeeds", "failed": "fails", "always": "finishes"}
 
 _State = Literal["unsent", "ready", "delayed", "leased", "acked", "dead", "unknown"]
@@ -56,7 +60,7 @@ async def list_steps(ctx: RequestContext, steps: list[Step]) -> list[ChainStep]:
             entries.append(ChainStep(depth=step.depth - 1, state="unknown", text=f"unknown: {step.reason}"))
             continue
 
-        state, text = _state_of(step)
+        state, text = _state_of(ctx, step)
         is_late_success = has_succeeded_although_cancelled(ctx, step)
         entry = ChainStep(
             id=identifiers.message_id(*step.place[1]),
@@ -75,23 +79,51 @@ async def list_steps(ctx: RequestContext, steps: list[Step]) -> list[ChainStep]:
     return entries
 
 
-def summary(steps: list[Step]) -> str:
+def summary(ctx: RequestContext, steps: list[Step]) -> str:
     """Return a sentence about the whole chain."""
     step = deciding_step(steps)
+    name = "this step" if step is steps[0] else step.link.kind or "a later step"
+    if step.verdict is Verdict.FAILED and step.reason.startswith(_CANCELLED):
+        return f"Its chain was cancelled at {name}{step.reason.removeprefix(_CANCELLED)}."
     if step.verdict is Verdict.FAILED:
-        name = "this step" if step is steps[0] else step.link.kind or "a later step"
         return f"Its chain has failed at {name}: {_failure_text(step)}."
+    if step.live is not None and is_cancelled(ctx, step.live[0]):
+        return f"Its chain is not finished: {name} was cancelled, but is still leased."
     if step.verdict is Verdict.UNKNOWN:
         return f"Its chain may not be finished: {step.reason}."
     return "Its chain is not finished." if step.verdict is Verdict.UNFINISHED else "Its chain has succeeded."
 
 
-def _state_of(step: Step) -> tuple[_State, str]:
+def is_cancelled(ctx: RequestContext, position: MessagePosition) -> bool:
+    """Return whether a message was cancelled while it is leased."""
+    job = ctx.node.replica.stale().job(position)
+    return job is not None and job.cancelled
+
+
+def find_dropped(steps: list[NextStep]) -> Iterator[bool]:
+    """Yield for each follow-up of a cancelled message whether it can no longer be sent.
+
+    That holds for the ordinary steps of its chain, but not for those behind an error callback, or behind its batch.
+    """
+    #: For each depth up to the current step: whether the step of that depth is dropped.
+    path: list[bool] = []
+    for step in steps:
+        del path[step.depth :]
+        has_lost_its_cause = path[-1] if path else step.after == "message"
+        path.append(has_lost_its_cause and step.when == "succeeded")
+        yield path[-1]
+
+
+def _state_of(ctx: RequestContext, step: Step) -> tuple[_State, str]:
     if step.verdict is Verdict.FAILED:
         has_succeeded = step.outcome is not None and step.outcome.state == "acked"
+        if step.reason == _CANCELLED and not has_succeeded:
+            return "dead", _CANCELLED
         return "dead", f"{'done, but its chain has stopped' if has_succeeded else 'failed'}: {_failure_text(step)}"
     if step.live is not None:
-        return step.live[1].state, step.live[1].state
+        position, message = step.live
+        cancellation = ", and cancelled: its worker is told to stop" if is_cancelled(ctx, position) else ""
+        return message.state, message.state + cancellation
     if step.verdict is Verdict.UNFINISHED:
         return "acked", "done, and its next steps are being sent"
     return "acked", f"done, but {step.reason}" if step.reason else "done"
@@ -119,8 +151,12 @@ def _unsent(ctx: RequestContext, step: Step) -> Iterator[ChainStep]:
     if step.live is None:
         return
 
-    for unsent, follow_up in islice(ctx.node.replica.stale().unsent_steps(step.live[0]), _UNSENT_MAX):
+    pairs = list(islice(ctx.node.replica.stale().unsent_steps(step.live[0]), _UNSENT_MAX))
+    was_cancelled = is_cancelled(ctx, step.live[0])
+    for (unsent, follow_up), is_dropped in zip(pairs, find_dropped([unsent for unsent, _ in pairs]), strict=True):
         text = f"is sent if the previous step {_CONDITIONS[unsent.when]}"
+        if was_cancelled and is_dropped:
+            text = "is not sent, because the chain was cancelled"
         entry = ChainStep(depth=step.depth + unsent.depth, state="unsent", text=text)
         if may_read(ctx, unsent.queue):
             entry.queue = identifiers.queue_name(unsent.queue)
