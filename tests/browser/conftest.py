@@ -9,6 +9,7 @@ import pytest
 
 from raftq.client.sync import Client
 from raftq.node.local.local_cluster import LocalCluster
+from tests.browser.visit_helpers import GRANTS, GuardedSite, Visit, direct_visit, guard, guarded_visit
 from tests.cluster.conftest import LASTING_LEADER
 from tests.support.clusters import cluster_on_free_ports
 from tests.support.missing import skip_or_fail
@@ -72,3 +73,21 @@ def page(browser: Any) -> Iterator[Any]:
     yield page
     context.close()
     assert errors == []
+
+
+@pytest.fixture(scope="module")
+def guarded_site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GuardedSite]:
+    cluster = start(tmp_path_factory.mktemp("guarded"), secure=True)
+    try:
+        yield from guard(cluster, tmp_path_factory.mktemp("nginx"))
+    finally:
+        cluster.close(seconds=5)
+
+
+@pytest.fixture(params=["direct", "guarded"])
+def visit(request: pytest.FixtureRequest, page: Any) -> Iterator[Visit]:
+    """A page in a namespace of its own: at a node, and with a narrow token behind the manual's nginx."""
+    if request.param == "guarded":
+        yield from guarded_visit(page, request.getfixturevalue("guarded_site"), GRANTS)
+    else:
+        yield from direct_visit(page, request.getfixturevalue("url"))

@@ -1,6 +1,6 @@
 // Renders the causes of stuck work as a list, each with the button that helps to resolve it.
 
-import { alwaysShowsAdvice, causeTitle, quotesError, remedyButton, secondaryLink } from "./cause_types.js";
+import { alwaysShowsAdvice, causeTitle, otherRemedies, quotesError, remedyButton } from "./cause_types.js";
 import { h, render, showBidiControls } from "./dom.js";
 import { age, count, inLocalTime, pluralize } from "./format.js";
 import { completeCommands } from "./http.js";
@@ -9,15 +9,18 @@ import { live } from "./live_state.js";
 import { menu } from "./menu.js";
 import { mute } from "./mute_causes.js";
 import { may } from "./permissions.js";
+import { poll } from "./polling.js";
 import { recentAttempts } from "./recent_attempts.js";
 import { Sparklines } from "./sparklines.js";
 import { inUse, keepOrder } from "./freeze_rows_on_hover.js";
+import { stoppedJobs } from "./stopped_groups.js";
 
 const ROWS_MAX = 20;
 /** If more queues than this have the same cause, they are collapsed into one row. */
 const COLLAPSE_ABOVE = 10;
 /** How long a row stays visible after its cause has ended. */
 const LINGER_MS = 60000;
+const LETTERS_POLL_MS = 2000;
 
 const keyOf = (cause) => [cause.type, cause.queue, cause.schedule, cause.batch, cause.node, cause.worker, cause.group, cause.message].join(" ");
 
@@ -109,7 +112,7 @@ export const causeList = ({ onQueuePage = false } = {}) => {
     for (const item of entries.values()) if (muted.has(typeOf(item.cause))) Object.assign(item, { ended: Date.now(), isMuted: true });
   };
   const moreMenu = (cause) =>
-    cause.queue && may("admin", cause.queue) && menu(`More about ${cause.queue}`, "…", secondaryLink(cause), h("button", { click: onMute(cause) }, "Mute"));
+    cause.queue && may("admin", cause.queue) && menu(`More about ${cause.queue}`, "…", otherRemedies(cause), h("button", { click: onMute(cause) }, "Mute"));
   const row = ([key, { cause, ended, isMuted }]) =>
     h(
       "li",
@@ -160,11 +163,17 @@ export const causeList = ({ onQueuePage = false } = {}) => {
     const rest = rows.length > ROWS_MAX && h("li", { class: "more quiet" }, `and ${count(rows.length - ROWS_MAX)} more`);
     return [rows.slice(0, ROWS_MAX).map((buildRow) => buildRow()), rest];
   };
+  const letters = stoppedJobs();
+  const isStop = (cause) => cause.type === "stopped-group" && Boolean(cause.message);
+  const withLetter = (cause) => (isStop(cause) ? { ...cause, letter: letters.of(cause) } : cause);
+  const stops = () => [...entries.values()].filter(({ cause, ended }) => !ended && isStop(cause)).map(({ cause }) => cause);
+  // A load sends no request unless a stop is new, or its dead-letter queue has changed.
+  poll(card, () => letters.load(stops()), { intervalMs: LETTERS_POLL_MS });
   /** Show the causes, which are ordered worst first. */
   const update = (causes) => {
     const now = Date.now();
     for (const type of muted) if (!causes.some((cause) => typeOf(cause) === type)) muted.delete(type);
-    const current = new Map(causes.filter((cause) => !muted.has(typeOf(cause))).map((cause) => [keyOf(cause), { cause }]));
+    const current = new Map(causes.filter((cause) => !muted.has(typeOf(cause))).map((cause) => [keyOf(cause), { cause: withLetter(cause) }]));
     const stays = ([key, item]) => !current.has(key) && (item.isMuted ? inUse(list) : isUnknown(item.cause) || !(item.ended < now - LINGER_MS));
     const ended = [...entries].filter(stays).map(([key, item]) => [key, { ended: now, ...item }]);
     const rows = [...current, ...ended];

@@ -1,0 +1,126 @@
+"""A group that has stopped at a failed job is repaired where it is shown."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from raftq import NewMessage
+from raftq.client.models import Grant
+from tests.browser.steps import confirm, press, see
+from tests.browser.visit_helpers import GuardedSite, Visit, guarded_visit
+
+pytestmark = pytest.mark.browser
+
+
+def stop_group(visit: Visit, **settings: Any) -> str:
+    """Stop the group `acme` at the job "failed", after a person has skipped an earlier job. Return the job's id."""
+    visit.client.define_queue("shop", {"strict_order": True, **settings})
+    visit.bury("shop", NewMessage(body="skipped", group="acme"))
+    visit.client.resume("shop", group="acme", skip_failed=True)
+    [failed] = visit.bury("shop", NewMessage(body="failed", group="acme"))
+    visit.client.enqueue("shop", [NewMessage(body="later", group="acme")])
+    return failed
+
+
+def run_all(visit: Visit) -> list[Any]:
+    bodies = []
+    while leased := visit.client.lease("shop"):
+        bodies.append(leased[0].body)
+        visit.client.ack("shop", [leased[0].receipt])
+    return bodies
+
+
+def stopped_row(visit: Visit) -> Any:
+    visit.open("queues/shop/groups")
+    return visit.page.get_by_role("row").filter(has_text="stopped at a failed job")
+
+
+@pytest.mark.parametrize("settings", [{}, {"result_seconds": 600}], ids=["no-results", "results"])
+def test_the_link_of_a_stop_opens_its_dead_letter_with_all_actions(visit: Visit, settings: dict[str, Any]) -> None:
+    failed = stop_group(visit, **settings)
+    [letter] = [each for each in visit.client.find("shop.dead") if each.body == "failed"]
+    stopped_row(visit).get_by_role("link", name=failed).click()
+
+    panel = visit.page.get_by_label(f"Message {letter.id}")
+    panel.get_by_role("button", name="Edit and send again").wait_for()
+    assert panel.locator("dl > div", has_text="id as a dead letter").locator("dd").inner_text() == letter.id
+    panel.get_by_role("button", name="Redrive").click()
+    confirm(visit.page, "Redrive")
+    panel.get_by_text("It waits in shop").wait_for()
+    assert run_all(visit) == ["failed", "later"]
+
+
+@pytest.mark.parametrize(
+    ("route", "place"), [("queues/shop/groups", "tbody"), ("queues/shop", ".causes"), ("", ".causes")]
+)
+def test_the_redrive_of_a_stop_returns_only_its_own_job(visit: Visit, route: str, place: str) -> None:
+    stop_group(visit)
+    visit.open(route)
+    visit.page.locator(place).get_by_role("button", name="Redrive", exact=True).click()
+    confirm(visit.page, "Redrive")
+    see(visit.page, "The job was redriven.")
+    visit.page.locator(place).get_by_role("button", name="Redrive", exact=True).wait_for(state="detached")
+    assert run_all(visit) == ["failed", "later"]
+
+
+def test_the_groups_tab_corrects_the_failed_job(visit: Visit) -> None:
+    stop_group(visit)
+    stopped_row(visit).get_by_role("button", name="Edit").click()
+    visit.page.locator("#field-body").fill("corrected")
+    confirm(visit.page, "Send")
+    see(visit.page, "Sent to shop")
+    assert run_all(visit) == ["corrected", "later"]
+
+
+def test_the_overview_keeps_the_skip_in_its_menu(visit: Visit) -> None:
+    stop_group(visit)
+    visit.open("")
+    row = visit.page.locator(".causes li").filter(has_text="A group has stopped")
+    row.get_by_role("button", name="Redrive").wait_for()
+    row.get_by_label("More about shop").click()
+    row.get_by_role("button", name="Skip").click()
+    confirm(visit.page, "Skip")
+    row.get_by_text("This has ended.").wait_for()
+    assert run_all(visit) == ["later"]
+
+
+def test_only_the_skip_is_offered_once_the_dead_letter_is_deleted(visit: Visit) -> None:
+    failed = stop_group(visit)
+    row = stopped_row(visit)
+    row.get_by_role("link", name=failed).wait_for()
+
+    visit.client.delete_messages("shop.dead", [letter.id for letter in visit.client.find("shop.dead")])
+    row.get_by_text("only a skip helps").wait_for()
+    assert (row.get_by_role("link", name=failed).count(), row.get_by_role("button").all_inner_texts()) == (0, ["Skip"])
+    visit.page.locator(".causes .acts > button", has_text="Skip").wait_for()
+
+
+def test_a_dead_letter_that_an_undo_has_returned_is_offered_again(visit: Visit) -> None:
+    stop_group(visit)
+    visit.client.purge_queue("shop.dead")
+    stopped_row(visit).get_by_text("only a skip helps").wait_for()
+
+    visit.open("queues/shop.dead")
+    press(visit.page, "Undo")
+    confirm(visit.page, "Undo")
+    see(visit.page, "2 messages are back")
+    stopped_row(visit).get_by_role("button", name="Redrive").click()
+    confirm(visit.page, "Redrive")
+    see(visit.page, "The job was redriven.")
+    assert run_all(visit) == ["failed", "later"]
+
+
+@pytest.fixture
+def blind_visit(page: Any, guarded_site: GuardedSite) -> Iterator[Visit]:
+    yield from guarded_visit(page, guarded_site, [Grant(scope=scope, names="shop") for scope in ("read", "admin")])
+
+
+@pytest.mark.parametrize("settings", [{}, {"result_seconds": 600}], ids=["no-results", "results"])
+def test_a_dead_letter_that_the_token_cannot_read_is_not_called_gone(
+    blind_visit: Visit, settings: dict[str, Any]
+) -> None:
+    stop_group(blind_visit, **settings)
+    row = stopped_row(blind_visit)
+    row.get_by_text("The token may not read shop.dead").wait_for()
+    assert row.get_by_role("button").all_inner_texts() == ["Skip"]
