@@ -64,13 +64,12 @@ export const batchPage = (name) => {
       batch.ended_at_ms && fact("ended", time(batch.ended_at_ms)),
     ];
     const failure = batch.failed_part && h("dl", { class: "facts" }, failedPartFacts(batch.failed_part));
-    return [cancelButton(batch, () => details.load()), h("dl", { class: "facts" }, facts), failure, h("section", {}, progressBar(batch)), isWaiting(batch) && partsSection(batch, pending)];
-  }, POLL_MS);
+    return [cancelButton(batch), h("dl", { class: "facts" }, facts), failure, h("section", {}, progressBar(batch)), isWaiting(batch) && partsSection(batch, pending)];
+  }, { intervalMs: POLL_MS });
   return {
     title: name,
     parent: { title: "Batches", path: "batches" },
     element: h("div", {}, causes.element, details.element),
     update: () => causes.update([...(currentCauses() ?? []).filter((cause) => cause.batch === name), ...causesOfParts(pending)]),
-    close: details.close,
   };
 };

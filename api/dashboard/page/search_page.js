@@ -5,13 +5,15 @@ import { mayReadArchive } from "./finished_job_list.js";
 import { outcomeOf } from "./finished_job_panel.js";
 import { age, clock, count, pluralize } from "./format.js";
 import { searchAllQueues } from "./global_search.js";
-import { get } from "./http.js";
+import { get, path, unlessMissing } from "./http.js";
 import { nameOf } from "./job_call.js";
 import { batchUrl, queueLink } from "./links.js";
-import { live } from "./live_state.js";
+import { live, revisionOf } from "./live_state.js";
 import { compact } from "./lossless_json.js";
+import { hasEnded, readHistory } from "./message_history.js";
 import { originOf, signalText, stateText } from "./message_state.js";
 import { may } from "./permissions.js";
+import { poll } from "./polling.js";
 import { urlOf, withFilter } from "./routing.js";
 import { batchByName, jobsByExternalId } from "./search_lookups.js";
 import { Table } from "./table.js";
@@ -61,17 +63,33 @@ const signalLines = (signals) => [
   signals.length > NAMES_MAX && h("p", { class: "quiet" }, "More signals match: search for a longer text."),
 ];
 
-/** A text that is no valid id has no jobs. */
+const place = (queue) => (queue ? queueLink(queue) : h("span", {}, "a queue that the token may not read"));
+
+/**
+ * Say where a job is, or how it has ended. The API calls every end without success `dead`, also a cancellation, and a deletion of the dead letter. Only
+ * the history tells these apart.
+ */
+const whereabouts = async ({ id, state, queue, now_queue: now = queue }, index) => {
+  if (state !== "dead") return [h("span", {}, `${state} in`), place(now)];
+
+  const history = index < NAMES_MAX && now ? await readHistory(id).catch(() => null) : null;
+  if (!history) return [h("span", {}, "failed or cancelled, last in"), place(now)];
+  return hasEnded(history) ? [h("span", {}, "was last in"), place(now), h("span", {}, history.text)] : [h("span", {}, "dead letter in"), place(now)];
+};
+
+/** Return `{lines, queues}`: a line for each job, and the queues in which these can change. A text that is no valid id has no jobs. */
 const externalIdLines = async (text) => {
   try {
     const jobs = await jobsByExternalId(text);
     const link = ({ id, task }) => h("a", { class: "name", href: urlOf("messages", id) }, showBidiControls(task ?? "a job"), ` ${id}`);
-    const place = ({ queue, now_queue: now = queue }) => (now ? queueLink(now) : h("span", {}, "a queue that the token may not read"));
-    return jobs.map((job) => h("p", { class: "matches external-id" }, h("span", { class: "quiet" }, "External id of"), link(job), h("span", {}, `${job.state} in`), place(job)));
+    const jobLine = async (job, index) => h("p", { class: "matches external-id" }, h("span", { class: "quiet" }, "External id of"), link(job), await whereabouts(job, index));
+    return { lines: await Promise.all(jobs.map(jobLine)), queues: jobs.filter((job) => job.state !== "acked").map((job) => job.now_queue) };
   } catch (error) {
-    return error.status === 422 ? [] : h("p", { class: "problem" }, `The search leaves out external ids: ${error.message}`);
+    return { lines: error.status !== 422 && h("p", { class: "problem" }, `The search leaves out external ids: ${error.message}`), queues: [] };
   }
 };
+
+const liveStage = (message) => ({ state: `${stateText(message)}${originOf(message) && `, from ${originOf(message)}`}`, worker: message.worker });
 
 const batchLine = async (text) => {
   try {
@@ -95,6 +113,7 @@ export const searchPage = (params) => {
   /** The first matching signals. All partitions of a queue list the same signals, so the key omits the partition. */
   const signals = new Map();
   const signalList = h("div");
+  const jobList = h("div");
   const names = h("div");
   const coverage = h("p", { class: "quiet" });
   const status = h("span", { class: "quiet", role: "status" });
@@ -110,8 +129,10 @@ export const searchPage = (params) => {
     ],
     { key: (message) => `${message.queue} ${message.id}` },
   );
-  const messageUrl = ({ queue, id, isFinished }) =>
-    isFinished ? withFilter(urlOf("queues", queue, "finished"), { text, job: id }) : withFilter(urlOf("queues", queue), { state: "any", text, message: id });
+  const messageUrl = ({ queue, id, isFinished, isGone }) => {
+    if (isGone) return urlOf("messages", id);
+    return isFinished ? withFilter(urlOf("queues", queue, "finished"), { text, job: id }) : withFilter(urlOf("queues", queue), { state: "any", text, message: id });
+  };
 
   const showStatus = (progress, action) => {
     const queues = new Set([...results.values()].map((message) => message.queue)).size;
@@ -144,9 +165,8 @@ export const searchPage = (params) => {
         searched += step.searched;
         for (const message of step.messages) {
           const key = `${message.queue} ${message.id}`;
-          const { queue, id, worker, enqueued_at_ms } = message; // do not keep the body, which may be large
-          const state = `${stateText(message)}${originOf(message) && `, from ${originOf(message)}`}`;
-          const stage = step.inArchive ? { state: `finished: ${outcomeOf(message).label}${signalText(message) && `, ${signalText(message)}`}`, isFinished: true } : { state, worker };
+          const { queue, id, enqueued_at_ms } = message; // do not keep the body, which may be large
+          const stage = step.inArchive ? { state: `finished: ${outcomeOf(message).label}${signalText(message) && `, ${signalText(message)}`}`, isFinished: true } : { ...liveStage(message), revision: revisionOf(queue) };
           results.set(key, { at: results.get(key)?.at ?? results.size, queue, id, ...stage, enqueued_at_ms, excerpt: excerpt(message, text) });
         }
         for (const signal of step.signals ?? []) {
@@ -170,16 +190,41 @@ export const searchPage = (params) => {
     }
   };
 
+  /** The queues of the jobs that have the text as their external id, and may still change. */
+  let jobQueues = [];
+  const loadJobs = async ({ isCurrent }) => {
+    if (!text || needsStart) return;
+    const { lines, queues } = await externalIdLines(text);
+    if (!isCurrent()) return;
+    jobQueues = queues;
+    render(jobList, lines);
+  };
+  const jobPoller = poll(jobList, loadJobs, { intervalMs: Infinity, revision: () => revisionOf(...jobQueues) });
+
+  /** A search is too costly to repeat, so only the matches on the screen are read again, after their queues have changed. */
+  const liveRows = () => table.visibleRows.filter((row) => !row.isFinished && !row.isGone);
+  const checkRows = async ({ isCurrent }) => {
+    for (const row of liveRows()) {
+      const revision = revisionOf(row.queue);
+      if (revision === row.revision) continue;
+
+      const message = await unlessMissing(get(path`v1/queues/${row.queue}/messages/${row.id}?body=false`));
+      if (!isCurrent()) return;
+      Object.assign(row, message ? { ...liveStage(message), revision } : { state: "has left the queue", worker: null, isGone: true });
+      table.show([...results.values()]);
+    }
+  };
+  poll(table.element, checkRows, { intervalMs: Infinity, revision: () => liveRows().map((row) => `${row.id} ${revisionOf(row.queue)}`).join(), isHeld: () => isRunning });
+
   const findNames = async () => {
     const wanted = text;
-    const [{ consumers }, jobs, batch] = await Promise.all([get("v1/consumers").catch(() => ({ consumers: [] })), externalIdLines(text), batchLine(text)]);
+    const [{ consumers }, batch] = await Promise.all([get("v1/consumers").catch(() => ({ consumers: [] })), batchLine(text), jobPoller.reload()]);
     if (wanted !== text) return;
     const queues = [...live.queues.keys()].filter((name) => contains(name, text)).sort();
     const workers = [...new Set(consumers.map((consumer) => consumer.worker))].filter((name) => contains(name, text)).sort();
     const worker = (name) => h("a", { class: "name", href: withFilter(urlOf("workers"), { text: name }) }, name);
     render(
       names,
-      jobs,
       batch,
       line("Queues", queues.map(queueLink), h("a", { href: withFilter(urlOf("queues"), { name: text }) }, `all ${count(queues.length)}`)),
       line("Workers", workers.map(worker), h("a", { href: withFilter(urlOf("workers"), { text }) }, `all ${count(workers.length)}`)),
@@ -215,7 +260,7 @@ export const searchPage = (params) => {
   navigate(params);
   return {
     title: "Search",
-    element: h("div", { class: "full" }, names, signalList, h("div", { class: "bar" }, status, button), coverage, table.element),
+    element: h("div", { class: "full" }, jobList, names, signalList, h("div", { class: "bar" }, status, button), coverage, table.element),
     navigate,
     update: () => needsStart && live.complete && start(),
     close() {

@@ -17,6 +17,7 @@ export class Table {
     this.change = change;
     this.sorted = { name: columns.some((column) => column.value && column.name === sort) ? sort : columns[0].name, descending };
     this.rows = [];
+    this.visibleRows = [];
     this.shownColumns = columns;
     this.currentKey = null;
     this.stable = stableRows(() => this.element, key);
@@ -88,6 +89,7 @@ export class Table {
     const first = Math.max(0, Math.floor(this.element.scrollTop / height) - OVERSCAN_ROWS);
     const count = Math.ceil(this.element.clientHeight / height) + 2 * OVERSCAN_ROWS;
     const visible = this.rows.slice(first, first + count);
+    this.visibleRows = visible;
     const spacer = (rows) => {
       const row = h("tr", { "aria-hidden": "true", class: "space" }, h("td", { colspan: this.shownColumns.length }));
       row.style.height = `${rows * height}px`;
