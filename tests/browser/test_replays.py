@@ -41,6 +41,47 @@ def test_a_filter_is_replayed_and_a_purge_and_a_deletion_are_undone(page: Any, u
     assert [message.body for message in client.lease("letters", max=5)] == ["ada", "ada again"]
 
 
+@pytest.mark.parametrize(
+    ("choice", "expected"),
+    [("Skip them, and replay 1 job", ["ada", "bob"]), ("Send them too, and replay 2 jobs", ["ada", "ada", "bob"])],
+    ids=["skip", "send"],
+)
+def test_a_replay_that_would_repeat_a_job_needs_a_choice(page, url, client, choice, expected):
+    def ready():
+        return [message.body for message in client.peek(queue).messages]
+
+    queue = f"repeats-{len(expected)}"
+    client.enqueue(queue, [NewMessage(body=body) for body in ("ada", "bob")])
+    client.ack(queue, [message.receipt for message in client.lease(queue, max=2)])
+    client.replay_archived(queue, text="ada")
+
+    page.goto(f"{url}/#/queues/{queue}/finished")
+    page.get_by_role("button", name="Replay").click()
+    see(page, "1 job could run twice")
+    page.locator("dialog [type=submit]").click()
+    assert page.get_by_label(choice).evaluate("radio => radio.validity.valueMissing")
+    assert ready() == ["ada"]
+
+    page.get_by_label(choice).check()
+    page.locator("dialog [type=submit]").click()
+    see(page, f"Replayed {len(expected) - 1} job")
+    assert ready() == expected
+
+
+def test_a_finished_replay_is_repeated_only_by_choice(page, url, client):
+    client.queue("twice").enqueue("ada")
+    client.ack("twice", [client.lease("twice")[0].receipt])
+    client.replay_archived("twice")
+
+    page.goto(f"{url}/#/queues/twice/finished")
+    page.get_by_role("button", name="Replay").click()
+    assert page.get_by_label("Skip them, and replay 0 jobs").is_disabled()
+    page.get_by_label("Send them too, and replay 1 job").check()
+    page.locator("dialog [type=submit]").click()
+    see(page, "Replayed 1 job")
+    assert client.stats("twice")["ready"] == 2
+
+
 def test_the_prompt_of_a_purge_warns_that_it_may_evict_earlier_purges(page, url, client):
     def without_room(route):
         response = route.fetch()
