@@ -312,3 +312,25 @@ async def test_a_dead_job_is_summed_up_with_its_last_error_only(raftq: Raftq, re
     headline, table, *_ = (await raftq("messages", "show", job.id)).out.split("\n\n")
     assert headline.endswith(f"its worker gave up at attempt {retries + 1}: OSError: last.")
     assert ("OSError: last" in table, "earlier" in table) == (True, False)
+
+
+@pytest.mark.usefixtures("redrives_advance")
+async def test_a_redrive_to_another_queue_moves_live_jobs_only_on_request(raftq: Raftq) -> None:
+    await raftq("queues", "create", "spare")
+    await raftq("enqueue", "jobs", "live")
+
+    ended = await raftq("queues", "redrive", "jobs", "--to", "spare")
+    assert (ended.code, await ready(raftq, "jobs")) == (Exit.USAGE, ["live"])
+    assert (await raftq("queues", "redrive", "jobs", "--to", "spare", "--reason=x")).code == Exit.USAGE
+
+    assert (await raftq("queues", "redrive", "jobs", "--to", "spare", "--live")).out == "done: 1 moved, 0 skipped\n"
+    assert (await raftq(*ended.error.partition(": raftq ")[2].split())).out == "done: 4 moved, 0 skipped\n"
+    assert await ready(raftq, "spare") == ["live", "a", "b", "c", "d"]
+
+
+@pytest.mark.usefixtures("redrives_advance")
+async def test_a_queue_without_dead_letters_of_its_own_is_redriven_to_another_without_an_option(raftq: Raftq) -> None:
+    await raftq("queues", "create", "mails", "--dead-letter-queue=dead")
+    await raftq("enqueue", "mails", "live")
+    assert (await raftq("queues", "redrive", "mails", "--to", "jobs")).out == "done: 1 moved, 0 skipped\n"
+    assert (await raftq("queues", "redrive", "dead", "--to", "mails")).out == "done: 4 moved, 0 skipped\n"

@@ -19,7 +19,7 @@ from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.messages import failure_reasons
 from raftq.cli.messages.message_options import filter_option
 from raftq.cli.queues import redrive_skip_reasons
-from raftq.client.errors import RaftqError
+from raftq.client.errors import Forbidden, NotFound, RaftqError, Refused
 from raftq.client.models import Redrive
 from raftq.node.exit_codes import Exit, Fatal
 
@@ -27,12 +27,17 @@ if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
 _POLL_SECONDS = 0.3
+#: A queue counts as a dead-letter queue if one of its first ready messages is a dead letter.
+_EXAMINED_MAX = 25
 
 
 @click.command()
 @queue_argument()
 @queue_option(
     "--to", help="Move all messages, not only dead letters, to this queue.  [default: the queues that they came from]"
+)
+@click.option(
+    "--live", is_flag=True, help="With --to: move the ready jobs of QUEUE, although its dead letters wait elsewhere."
 )
 @filter_option
 @click.option("--reason", help="Move only messages that failed for this reason, as raftq reasons shows it.")
@@ -49,6 +54,7 @@ _POLL_SECONDS = 0.3
 def redrive(
     queue: str,
     to: str | None,
+    live: bool,
     message_filter: dict[str, Any] | None,
     reason: str | None,
     origin: str | None,
@@ -61,12 +67,17 @@ def redrive(
 ) -> None:
     """Move dead letters back to the queues that they came from.
 
+    QUEUE is the dead-letter queue, such as jobs.dead.
+
     If you interrupt this command, the cluster continues the redrive: see --status and --cancel. The exception is a
     redrive with --reason or --origin, which stops when the command stops.
     """
     selectors = [name for name, value in (("--reason", reason), ("--origin", origin)) if value is not None]
     if selectors and (rate or max_redrives or status or cancel or not wait):
-        raise click.UsageError(f"{selectors[0]} can be combined only with --to, --filter and --limit")
+        raise click.UsageError(f"{selectors[0]} can be combined only with --to, --live, --filter and --limit")
+    if live and to is None:
+        raise click.UsageError("--live needs --to")
+    may_move_live_jobs = to is not None and not (live or origin or status or cancel)
 
     skip_reasons: list[str] = []
     not_ready = 0
@@ -74,6 +85,9 @@ def redrive(
 
     async def run(client: AsyncClient) -> Redrive:
         nonlocal not_ready, is_reason_unmatched
+        if may_move_live_jobs:
+            await _refuse_to_move_live_jobs(client, queue, to)
+
         if selectors:
             search: dict[str, Any] = {"reason": reason, "origin": origin, "filter": message_filter}
             result = await failure_reasons.find_ids(client, queue, limit, **search)
@@ -123,16 +137,50 @@ def redrive(
         raise Fatal(Exit.REFUSED, f"the queue {result.to} was deleted: create it, and start the redrive again")
 
 
+async def _refuse_to_move_live_jobs(client: AsyncClient, queue: str, to: str | None) -> None:
+    """Raises Fatal if the queue holds jobs while its dead letters wait elsewhere. The user has probably meant those."""
+    try:
+        ready = (await client.peek(queue, limit=_EXAMINED_MAX)).messages
+    except Refused:  # the token may not read messages, or the redrive is refused too
+        return
+    if not ready or any(message.dead_letter for message in ready):
+        return
+
+    dead = await client._dead_letter_queue_in_use(queue)
+    if dead is not None and await _may_have_dead_letters(client, queue, dead):
+        raise Fatal(
+            Exit.USAGE,
+            f"nothing was moved, because {queue} holds live jobs, and its dead letters go to {dead}. To move the live "
+            f"jobs, add --live. To move the dead letters: {await _redrive_of_origin(client, queue, dead, to)}",
+        )
+
+
+async def _may_have_dead_letters(client: AsyncClient, queue: str, dead: str) -> bool:
+    try:
+        for name in await failure_reasons.partition_names(client, dead):
+            if await failure_reasons.find_ids(client, name, 1, origin=queue):
+                return True
+    except Forbidden:
+        return bool((await client.stats(queue))["totals"]["dead_lettered"])
+    except NotFound:
+        pass
+    return False
+
+
 async def _dead_letter_advice(client: AsyncClient, queue: str) -> str | None:
     """Name the queue's dead-letter queue, which the user has probably meant."""
     with suppress(RaftqError):
         if dead := await client._dead_letter_queue_in_use(queue):
-            # Other queues may share the dead-letter queue, and their dead letters must stay.
-            names = await _partitions_if_known(client, dead)
-            command = suggest("queues redrive", names[0], origin=queue)
-            rest = f", and the same for each partition up to {names[-1]}" if len(names) > 1 else ""
-            return f"the dead letters of {queue} go to {dead}. To redrive all of them: {command}{rest}"
+            command = await _redrive_of_origin(client, queue, dead, None)
+            return f"the dead letters of {queue} go to {dead}. To redrive all of them: {command}"
     return None
+
+
+async def _redrive_of_origin(client: AsyncClient, queue: str, dead: str, to: str | None) -> str:
+    """Return the command that redrives the queue's dead letters. Those of other queues that share `dead` must stay."""
+    names = await _partitions_if_known(client, dead)
+    command = suggest("queues redrive", names[0], origin=queue, **({"to": to} if to else {}))
+    return f"{command}, and the same for each partition up to {names[-1]}" if len(names) > 1 else command
 
 
 async def _partitions_if_known(client: AsyncClient, queue: str) -> list[str]:
