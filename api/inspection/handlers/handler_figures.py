@@ -1,11 +1,12 @@
 """The route that reports a queue's backlog and its workers' time by handler."""
 
 from collections.abc import Sequence
+from urllib.parse import unquote_plus
 
 from raftq.api.http.response_schemas import Count, ResponseStruct
 from raftq.api.http.responses import Response
 from raftq.api.inspection.handlers.backlog import sample_backlog
-from raftq.api.inspection.jobs.job_reader import partition_keys, query_handlers
+from raftq.api.inspection.jobs.job_reader import partition_keys, query_handlers, query_kinds
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import requested_view, require_queue
 from raftq.queues.views.handler_samples import PROBES, BacklogSample
@@ -37,6 +38,8 @@ class HandlerList(ResponseStruct):
     estimated: bool
     #: Number of observations of leased messages from which `time_share` is computed.
     time_samples: Count
+    #: The tasks that the queue's workers have reported, in alphabetical order. A worker reports about 50.
+    tasks: list[str]
 
 
 async def by_handler(ctx: RequestContext) -> Response:
@@ -58,6 +61,7 @@ async def by_handler(ctx: RequestContext) -> Response:
         parts = [(name, count, 0.0) for sample in samples for name, count in sample.handlers.items()]
         parts += [(name, 0, share) for name, share in shares.items()]
         only_handler = (await query_handlers(ctx)).get(whole) if any(part[0] is None for part in parts) else None
+        kinds = (await query_kinds(ctx)).get(whole, "")
     rows: dict[str | None, HandlerFigures] = {}
     for name, count, share in parts:
         handler = only_handler if name is None else name
@@ -68,4 +72,9 @@ async def by_handler(ctx: RequestContext) -> Response:
     handlers = sorted(rows.values(), key=lambda row: -max(row.ready / (ready or 1), row.time_share))[:_HANDLERS_MAX]
     sampled = sum(sample.sampled for sample in samples)
     is_exact = all(sample.is_exact for sample in samples)
-    return ctx.respond(HandlerList(handlers, ready, sampled, not is_exact, time_samples))
+    return ctx.respond(HandlerList(handlers, ready, sampled, not is_exact, time_samples, _tasks_in(kinds)))
+
+
+def _tasks_in(kinds: str) -> list[str]:
+    """Return the tasks in joined `Rq-Kinds` headers. A name at which a header was cut lacks its `=`."""
+    return sorted({unquote_plus(item.removesuffix("=")) for item in kinds.split("&") if item.endswith("=")})

@@ -94,11 +94,16 @@ def _only_handlers(bindings: Sequence[QueueBinding]) -> dict[str, str]:
 
 
 def _handlers_by_kind(bindings: Sequence[QueueBinding]) -> dict[str, dict[str, str]]:
-    """Return queue -> kind -> the name of its handler, for the handlers that a message's `kind` selects."""
+    """Return queue -> kind -> the name of its handler, for the handlers that a message's `kind` selects.
+
+    The kind of a task is its name, so it gets "".
+    """
     names: dict[str, dict[str, str]] = {}
     for binding in bindings:
         for handler in binding.handlers:
-            if handler.kind not in (None, handler.name) and (handler.has_own_kind or len(binding.handlers) > 1):
+            if handler.is_task:
+                names.setdefault(binding.queue, {})[str(handler.kind)] = ""
+            elif handler.kind not in (None, handler.name) and (handler.has_own_kind or len(binding.handlers) > 1):
                 names.setdefault(binding.queue, {})[str(handler.kind)] = handler.name
     return names
 

@@ -110,3 +110,10 @@ async def test_the_first_job_of_a_handler_gets_five_minutes_while_other_jobs_run
     await begin(client, "mail")
     await send(client, "mail")
     assert await has_long_lease(client) == is_reported
+
+
+async def test_the_tasks_that_workers_report_are_listed(client):
+    await client("PUT", JOBS, {})
+    for kinds in ("shop.mail=&shop.b%C3%BCcher=&cut", "shop.mail=&Order=take_order"):
+        await client("POST", f"{JOBS}/lease", {}, headers={"Rq-Kinds": kinds})
+    assert (await client("GET", f"{JOBS}/handlers")).json["tasks"] == ["shop.bücher", "shop.mail"]
