@@ -126,7 +126,7 @@ async def _complete_definition(step: UndoStep, run: UndoRun, queue: PurgedQueue,
 
 def _report_left_out(step: UndoStep, run: UndoRun, queue: PurgedQueue) -> None:
     if queue.source.info.options.get("result_ms"):
-        run.report.leave_out("result", detail="any that it had: the archive does not keep them")
+        run.report.leave_out("result", detail="all, because the archive does not keep them")
     undo_signals.report_unarchived(step, run, queue)
 
     missing = max(step.purge.messages - run.passed, 0)

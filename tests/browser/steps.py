@@ -40,3 +40,21 @@ def confirm(page, button, word=None):
     if word:
         dialog.get_by_label(f"Type {word} to confirm").fill(word)
     dialog.get_by_role("button", name=button, exact=True).click()
+
+
+def fill(page: Any, values: dict[str, str]) -> None:
+    """Fill the dialog's fields, by their labels."""
+    for label, text in values.items():
+        page.get_by_role("dialog").get_by_label(label, exact=True).fill(text)
+
+
+def submit(page: Any) -> None:
+    """Confirm the dialog, and wait until it has closed."""
+    page.locator("dialog [type=submit]").click()
+    page.get_by_role("dialog").wait_for(state="detached")
+
+
+def submit_in_vain(page: Any, reason: str | re.Pattern[str]) -> None:
+    """Confirm the dialog, and wait until it says why it has done nothing."""
+    page.locator("dialog [type=submit]").click()
+    page.get_by_role("dialog").get_by_role("alert").get_by_text(reason).wait_for()

@@ -127,7 +127,7 @@ def test_the_button_of_a_cause_follows_its_advice(page: Any, url: str, advice: s
     page.locator(".causes .error", has_text="HTTP 503").wait_for()
     page.locator(".causes .acts > :first-child", has_text=button).click()
     if button == "Pause":
-        assert page.get_by_label("Resume after (minutes)").input_value() == "30"
+        assert page.get_by_label("Resume after").input_value() == "30 min"
     else:
         page.wait_for_url(re.compile("queues/mail/workers$"))
 

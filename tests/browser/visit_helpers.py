@@ -36,6 +36,8 @@ class Visit:
     #: Has all rights, and stands for the programs and the colleagues of the page's user.
     client: Client
     base: str
+    #: The arguments of `client`.
+    connection: dict[str, Any]
 
     def open(self, route: str) -> None:
         self.page.goto(f"{self.base}/{route}")
@@ -80,13 +82,19 @@ def _new_namespace() -> str:
 
 def guarded_visit(page: Any, site: GuardedSite, grants: list[Grant]) -> Iterator[Visit]:
     namespace = _new_namespace()
-    with Client(site.node_url, token=site.first_token, ca_file=site.ca_file, namespace=namespace) as client:
+    connection: dict[str, Any] = {
+        "urls": site.node_url,
+        "token": site.first_token,
+        "ca_file": site.ca_file,
+        "namespace": namespace,
+    }
+    with Client(**connection) as client:
         token = client.create_token(namespace, grants, namespace=namespace).token
         page.add_init_script(f"sessionStorage.setItem('raftq-token', {json.dumps(token)})")
-        yield Visit(page, client, f"{site.proxy_url}/#{namespace}")
+        yield Visit(page, client, f"{site.proxy_url}/#{namespace}", connection)
 
 
 def direct_visit(page: Any, url: str) -> Iterator[Visit]:
     namespace = _new_namespace()
     with Client(url, namespace=namespace) as client:
-        yield Visit(page, client, f"{url}/#{namespace}")
+        yield Visit(page, client, f"{url}/#{namespace}", {"urls": url, "namespace": namespace})

@@ -25,7 +25,7 @@ export const cancelButton = (batch) => {
   const click = async () => {
     const result = await requestDialog({
       title: `Cancel ${batch.name}?`,
-      text: "Its waiting parts and dead letters are removed, and the workers of its running parts are told to stop. Of its follow-ups, only error callbacks are sent. There is no undo.",
+      text: "Its waiting parts and dead letters are removed, and the workers of its running parts are told to stop. Of its follow-ups, those with “when” set to “failed” or “always” are sent, and the others are dropped. There is no undo.",
       button: "Cancel the batch",
       name: batch.name,
       buildRequest: () => ({ method: "POST", path: path`v1/batches/${batch.name}/cancel`, body: {} }),

@@ -2,6 +2,7 @@
 
 import { h, render } from "./dom.js";
 import { curl, request } from "./http.js";
+import { encode } from "./lossless_json.js";
 import { reloadAll } from "./polling.js";
 
 /** Maximum number of curl commands that a dialog shows. */
@@ -27,6 +28,35 @@ const curlScript = (requests) => {
 };
 
 /**
+ * Return `{element, allows, reset}`, which holds back a request that has risks until the user consents to them. The consent is valid only for that
+ * request, so it ends when the user changes a field.
+ */
+const riskConsent = ({ find, consent }) => {
+  const element = h("div", { class: "risks" });
+  const box = h("input", { type: "checkbox" });
+  /** The encoded request whose risks are shown. */
+  let shown = null;
+  const reset = (requests) => {
+    if (shown !== null && shown === encode(requests)) return;
+    shown = null;
+    box.checked = false;
+    element.replaceChildren();
+  };
+  const allows = async (requests) => {
+    reset(requests);
+    if (box.checked) return true;
+
+    const sentences = await find(requests);
+    if (!sentences.length) return true;
+    shown = encode(requests);
+    element.replaceChildren(h("p", { class: "problem", role: "alert" }, `Nothing was changed yet. ${sentences.join(" ")}`), h("label", { class: "checkbox" }, box, consent));
+    box.focus();
+    return false;
+  };
+  return { element, allows, reset };
+};
+
+/**
  * Show a dialog, send its request when the user confirms, and return the response, or null if the user cancels.
  *
  * buildRequest: returns the request `{method, path, body}`, or a list of requests, for the values of the fields. It may throw an Error that says what
@@ -34,15 +64,17 @@ const curlScript = (requests) => {
  * name: the text that the user must type to confirm a destructive action.
  * prepare: runs before the user can confirm, and returns the final title. Like `send`, it gets `{onProgress, stopped}`.
  * autoSubmit: submit as soon as `prepare` has finished, without waiting for the user.
+ * risks: `{find, consent}`. `find` gets the built requests, and returns a sentence for each harm that they would do. The user must then tick `consent`.
  * send: replaces the default sending. It gets the built requests, and `{onProgress, stopped}` to report progress and to stop when the user cancels.
  */
-export const requestDialog = ({ title, text = "", fields = [], button, name, buildRequest, send, prepare, autoSubmit }) =>
+export const requestDialog = ({ title, text = "", fields = [], button, name, buildRequest, risks, send, prepare, autoSubmit }) =>
   new Promise((resolve) => {
     const typed = name && field(`Type ${name} to confirm`, "typed-name", { autocomplete: "off", spellcheck: "false" });
     const command = h("code");
     const problem = h("p", { class: "problem", role: "alert" });
     const status = h("p", { role: "status" });
     const progress = { running: false, stopped: false, onProgress: (text) => render(status, text) };
+    const consent = risks ? riskConsent(risks) : null;
     let prepared = !prepare;
     /** Even a request that has failed may have changed something. */
     let wasSubmitted = false;
@@ -55,7 +87,9 @@ export const requestDialog = ({ title, text = "", fields = [], button, name, bui
         const requests = buildRequest(values());
         render(command, prepared ? curlScript([requests].flat()) : "…");
         render(problem);
+        consent?.reset(requests);
       } catch (error) {
+        consent?.reset(null);
         render(command, error.message);
       }
     };
@@ -66,6 +100,9 @@ export const requestDialog = ({ title, text = "", fields = [], button, name, bui
       wasSubmitted = true;
       try {
         const requests = buildRequest(values());
+        const isAllowed = !consent || (await consent.allows(requests));
+        if (progress.stopped) return end(null);
+        if (!isAllowed) return void (submitButton.disabled = progress.running = false);
         end(await (send ? send(requests, progress) : request(requests.method, requests.path, requests.body)));
       } catch (error) {
         submitButton.disabled = progress.running = false;
@@ -83,7 +120,7 @@ export const requestDialog = ({ title, text = "", fields = [], button, name, bui
       fields,
       typed,
       h("details", { open: true }, h("summary", {}, "This request as a curl command"), h("pre", { tabindex: "0" }, command)),
-      h("footer", {}, problem, status, h("div", { class: "buttons" }, h("button", { type: "button", click: () => cancel() }, "Cancel"), submitButton)),
+      h("footer", {}, consent?.element, problem, status, h("div", { class: "buttons" }, h("button", { type: "button", click: () => cancel() }, "Cancel"), submitButton)),
     );
     const cancel = (event) => {
       event?.preventDefault();

@@ -4,10 +4,10 @@ import { notice, requestDialog } from "./dialog.js";
 import { pluralize } from "./format.js";
 import { path } from "./http.js";
 
-const confirmAndEnd = async (queue, title, body) => {
+const confirmAndEnd = async (queue, title, text, body) => {
   const response = await requestDialog({
     title,
-    text: `The leased messages of ${queue} become ready again at once. If the worker still runs, its work may be done twice.`,
+    text: `${text} If the worker still runs, its work may be done twice.`,
     button: "End leases",
     buildRequest: () => ({ method: "POST", path: path`v1/queues/${queue}/leases/end`, body }),
   });
@@ -16,7 +16,7 @@ const confirmAndEnd = async (queue, title, body) => {
 };
 
 /** After confirmation, end all leases of a worker in a queue. */
-export const endLeases = (queue, worker) => confirmAndEnd(queue, `End the leases of ${worker}?`, { worker });
+export const endLeases = (queue, worker) => confirmAndEnd(queue, `End the leases of ${worker}?`, `The messages of ${queue} that this worker has leased become ready again at once.`, { worker });
 
 /** After confirmation, end the lease of one message. Returns null if the user cancels. */
-export const endLease = (queue, id) => confirmAndEnd(queue, `End the lease of ${id}?`, { ids: [id] });
+export const endLease = (queue, id) => confirmAndEnd(queue, `End the lease of ${id}?`, "This message becomes ready again at once.", { ids: [id] });

@@ -102,7 +102,7 @@ export const idempotentSender = () => {
  * queries the leader, because the page's own list may be out of date.
  */
 export const putIfMissing = async ({ path, body }, progress, describe) => {
-  const existing = await request("GET", path).catch((error) => (error.fields?.status === 404 ? null : Promise.reject(error)));
+  const existing = await request("GET", path.split("?")[0]).catch((error) => (error.fields?.status === 404 ? null : Promise.reject(error)));
   if (existing) throw new Error(describe(existing));
   return progress.stopped ? null : request("PUT", path, body); // the user may have left for another namespace
 };
@@ -121,12 +121,12 @@ export const get = async (path) => {
 /** Return the response of a request, or null if a node has responded with 404. A proxy's 404 says nothing about the resource. */
 export const unlessMissing = (reading) => reading.catch((error) => (error.status === 404 && error.fields.type ? null : Promise.reject(error)));
 
-/** Return all items of the list v1/`name`, following its pagination. */
-export const getAll = async (name) => {
+/** Return all items of the list v1/`name` that have the `prefix`, following its pagination. */
+export const getAll = async (name, prefix = "") => {
   const items = [];
   let cursor = null;
   do {
-    const page = await get(`v1/${name}?limit=500${cursor === null ? "" : `&cursor=${encodeURIComponent(cursor)}`}`);
+    const page = await get(`v1/${name}?${new URLSearchParams({ limit: 500, ...(prefix && { prefix }), ...(cursor !== null && { cursor }) })}`);
     items.push(...page[name]);
     cursor = page.cursor;
   } while (cursor !== null);

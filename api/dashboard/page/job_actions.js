@@ -6,8 +6,9 @@
 import { requestDialog } from "./dialog.js";
 import { h, render, showBidiControls } from "./dom.js";
 import { count, pluralize } from "./format.js";
+import { stoppedGroupSentences } from "./group_stop_notes.js";
 import { idempotentSender, path, request } from "./http.js";
-import { errorList, oldestFirst, requestsFor, shapeOf } from "./message_actions.js";
+import { STOP_CONSENT, errorList, oldestFirst, requestsFor, shapeOf } from "./message_actions.js";
 import { may } from "./permissions.js";
 
 const isAdmin = (queue) => may("admin", queue);
@@ -189,6 +190,7 @@ export const runJobAction = async (action, { find, findAgain, handlerFilter }) =
     fields: [choices, summary, notes],
     name: action.word,
     buildRequest: () => requestsOf(action, chosen()),
+    risks: action === ACTIONS.delete && { find: () => stoppedGroupSentences(chosen()), consent: STOP_CONSENT },
     prepare,
     send,
   });

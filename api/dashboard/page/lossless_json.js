@@ -69,6 +69,9 @@ export const rawMembersOf = ({ text }) => {
   return members;
 };
 
+/** Return the RawJson object with these members. This is the inverse of `rawMembersOf`. */
+export const rawObject = (members) => new RawJson(`{${[...members].map(([name, { text }]) => `${JSON.stringify(name)}:${text}`).join(",")}}`);
+
 /** Parse a response that contains messages. User-supplied values become `RawJson`. */
 export const parseMessages = (text) => {
   let output = "";

@@ -1,12 +1,14 @@
-// Actions on messages: cancel one, or delete, redrive or make ready the selected messages, or all matches of a search.
+// Actions on messages: cancel one, or delete, redrive, move or make ready the selected messages, or all matches of a search.
 
 import { field, notice, requestDialog } from "./dialog.js";
 import { h, render } from "./dom.js";
 import { count, pluralize } from "./format.js";
+import { stoppedGroupSentences } from "./group_stop_notes.js";
 import { path, request, unlessMissing } from "./http.js";
 import { describeSearch, findMessages, isMessageId, readMessage } from "./message_search.js";
-import { isRetry, lastError } from "./message_state.js";
+import { isRetry, lastError, originOf } from "./message_state.js";
 import { may } from "./permissions.js";
+import { checkedName } from "./typed_fields.js";
 
 /** Number of message ids in one request. */
 const IDS_PER_REQUEST = 500;
@@ -15,14 +17,32 @@ const ERRORS_MAX = 20;
 
 /**
  * Action -> its title, its past participle, its extra fields, the message states that it is offered for, and whether it is destructive. `route` is
- * given if it differs from the action, and `only` if the action skips some of the messages.
+ * given if it differs from the action, and `only` if the action skips some of the messages. With `isRechecked`, `only` is tested again after the confirmation.
  */
 export const ACTIONS = {
-  redrive: { title: "Redrive", done: "redriven", fields: () => [field("To another queue", "to", { placeholder: "their original queues" })] },
-  retry: { title: "Retry", done: "made ready", route: "ready", only: isRetry, fields: () => [h("p", {}, "Only retries run now. Scheduled jobs and waits for signals stay.")], states: ["delayed"] },
+  redrive: { title: "Redrive", done: "redriven", only: (message) => Boolean(message.dead_letter), fields: () => [field("To another queue", "to", { placeholder: "their original queues" })] },
+  move: { title: "Move", done: "moved", route: "redrive", fields: () => [h("p", {}, "They go to the end of the other queue, and get new ids."), field("To the queue", "to", { required: true })] },
+  retry: { title: "Retry", done: "made ready", route: "ready", only: isRetry, isRechecked: true, fields: () => [h("p", {}, "Only retries run now. Scheduled jobs and waits for signals stay.")], states: ["delayed"] },
   ready: { title: "Make ready", done: "made ready", fields: () => [h("p", {}, "A message that waits for a signal times out.")], states: ["delayed"] },
   delete: { title: "Delete", done: "deleted", danger: true },
 };
+
+/** Status of a message that an action has not changed -> why. */
+const UNCHANGED = {
+  gone: "had left the queue",
+  leased: "had started to run",
+  stays: "had no queue to return to, or had to keep a place in a strict order",
+  waiting: "waited for a signal",
+};
+
+/** Say why an action has left a message with this status unchanged. */
+export const unchangedText = (status) => UNCHANGED[status] ?? status;
+
+/** Return the sentences on the stopped groups that wait for these messages. With `target`, the messages go to that queue. */
+export const abandonedGroups = (messages, target) =>
+  stoppedGroupSentences(messages.filter((message) => originOf(message) !== target).map((message) => ({ origin: originOf(message), group: message.group ?? null })));
+
+export const STOP_CONSENT = "Leave the groups stopped";
 
 const toChunks = (ids) => Array.from({ length: Math.ceil(ids.length / IDS_PER_REQUEST) }, (_, index) => ids.slice(index * IDS_PER_REQUEST, (index + 1) * IDS_PER_REQUEST));
 
@@ -103,10 +123,11 @@ const liveJobsWarning = (messages) => kindCounts("The matches include jobs that 
 /**
  * After confirmation, apply the action to the `messages`. If `cursor` is not null, also include the matches of the search `by` from that cursor
  * on ("" is the beginning). With `autoSubmit`, the dialog only shows the progress. With `onlyFailed`, a deletion takes only the
- * matches that are dead letters or wait for a retry. No deletion takes a message that has changed since it was shown. Returns whether it has tried any message.
+ * matches that are dead letters or wait for a retry. No deletion takes a message that has changed since it was shown. `text` replaces the
+ * description of the messages, and `ifNone` is shown instead of a question if the search finds none. Returns whether it has tried any message.
  */
-export const runBulkAction = async (queue, action, { messages: listed, cursor, by: search, selected, autoSubmit, onlyFailed }) => {
-  const { title, done, fields, danger, route = action, only = () => true } = ACTIONS[action];
+export const runBulkAction = async (queue, action, { messages: listed, cursor, by: search, selected, autoSubmit, onlyFailed, text, ifNone }) => {
+  const { title, done, fields, danger, isRechecked, route = action, only = () => true } = ACTIONS[action];
   const isTarget = onlyFailed ? isFailed : only;
   const idsOf = (messages) => {
     const ids = messages.filter(isTarget).map((item) => item.id);
@@ -122,15 +143,17 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
       progress.onProgress(`${pluralize(targets.length + messages.length, "message")} found so far`);
       return !progress.stopped;
     };
-    const rest = await findMessages(queue, search, { cursor, limit: Infinity, onProgress });
-    shown = [...listed, ...rest.messages];
+    const found = findMessages(queue, search, { cursor, limit: Infinity, onProgress });
+    const rest = await (ifNone ? unlessMissing(found) : found); // the first dead letter creates its queue
+    shown = [...listed, ...(rest?.messages ?? [])];
     targets = idsOf(shown);
+    if (ifNone && !targets.length) throw new Error(ifNone);
     render(errors, preview(shown));
     return headline();
   };
   /** Return the ids that may still be changed. Retries keep running while the dialog is open. */
   const currentTargets = async (progress) => {
-    const mayBeStale = danger || (ACTIONS[action].only && !autoSubmit);
+    const mayBeStale = danger || (isRechecked && !autoSubmit);
     if (!mayBeStale) return new Set(targets);
     progress.onProgress("Checking the messages again");
     const missing = new Set(targets);
@@ -146,17 +169,20 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
     return new Set(idsOf(found.filter((message) => !danger || confirmed.has(conditionOf(message)))));
   };
   const describe = () => {
-    if (selected) return `The selected messages of ${queue}.`;
-    return describeSearch(queue, search, onlyFailed ? "dead letters and waiting retries" : "messages");
+    const noun = action === "redrive" ? "dead letters" : "messages";
+    if (selected) return `The selected ${noun} of ${queue}.`;
+    return describeSearch(queue, search, onlyFailed ? "dead letters and waiting retries" : noun);
   };
+  const findRisks = ([first]) => (danger || first?.body.to ? abandonedGroups(shown.filter(isTarget), first?.body.to) : []);
   const results = [];
   const response = await requestDialog({
     title: cursor === null ? headline() : `${title} all messages found?`,
-    text: describe(),
+    text: text ?? describe(),
     button: title,
     fields: [errors, fields?.()],
     name: danger ? queue : null,
-    buildRequest: (values) => requestsFor(queue, route, targets, values.to ? { to: values.to } : {}),
+    buildRequest: (values) => requestsFor(queue, route, targets, values.to ? { to: checkedName("The other queue", values.to) } : {}),
+    risks: { find: findRisks, consent: STOP_CONSENT },
     prepare: cursor === null ? null : findRest,
     autoSubmit,
     send: async (requests, progress) => {
@@ -175,8 +201,10 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
   if (!results.length) return false;
   const changed = results.filter((item) => item.status === "done").length;
   const all = pluralize(targets.length, "message was", "messages were");
+  const numbers = Object.keys(UNCHANGED).map((status) => [status, results.filter((item) => item.status === status).length]);
+  const reasons = numbers.filter(([, number]) => number > 0).map(([status, number]) => ` ${count(number)} ${UNCHANGED[status]}.`);
   const explanation = results.some((item) => item.status === "skipped") ? " Some have run again, changed or left the queue meanwhile." : "";
-  notice(`${changed === targets.length ? "" : `${count(changed)} of `}${all} ${done}.${explanation}`);
+  notice(`${changed === targets.length ? "" : `${count(changed)} of `}${all} ${done}.${reasons.join("")}${explanation}`);
   return true;
 };
 
@@ -200,7 +228,7 @@ export const cancelChainButton = (history) => {
   const cancel = async () => {
     const response = await requestDialog({
       title: `Cancel the chain of ${history.now_id}?`,
-      text: "Its waiting steps are removed, and the workers of its running steps are told to stop. Error callbacks are not cancelled.",
+      text: "Its waiting steps are removed, and the workers of its running steps are told to stop. Its follow-ups with “when” set to “failed” or “always” are still sent.",
       button: "Cancel the chain",
       buildRequest: () => ({ method: "POST", path: `${path`v1/queues/${history.queue}/messages/${history.now_id}/cancel`}?chain=true`, body: {} }),
     });

@@ -2,21 +2,15 @@
 
 import { checkbox, notice, requestDialog } from "./dialog.js";
 import { h, isolated } from "./dom.js";
-import { bodyText, time } from "./format.js";
+import { time } from "./format.js";
+import { stopsItsGroup } from "./group_stop_notes.js";
 import { get, path } from "./http.js";
-import { TYPE_NOTES } from "./job_call.js";
-import { RawJson, indented, rawMembersOf } from "./lossless_json.js";
+import { indented } from "./lossless_json.js";
 import { progressFacts } from "./message_content.js";
-import { bodyFields, headerFields, parseJsonField, readBody } from "./message_form.js";
+import { bodyFields, headerFields, readAttributes, readEditedBody, readPriority } from "./message_form.js";
 import { readMessage } from "./message_search.js";
 import { originOf } from "./message_state.js";
 import { may } from "./permissions.js";
-
-/** How a body begins that a client's codec has encoded: as base64 of bytes, and as the JSON of one or many results. */
-const ENCRYPTED_BASE64 = btoa("raftq-codec:");
-const ENCRYPTED_JSON = /^(\[(null,)*)?"raftq-codec:/;
-
-const isEncrypted = (message) => (message.encoding === "base64" ? bodyText(message).startsWith(ENCRYPTED_BASE64) : ENCRYPTED_JSON.test(message.body.text));
 
 /** Return whether the message can be edited now, with this token. */
 export const mayEdit = (queue, message) => ["ready", "delayed"].includes(message.state) && may("admin", queue) && may("produce", originOf(message) || queue);
@@ -35,23 +29,30 @@ const savedWork = (message) => {
   );
 };
 
-const notesOf = (body) => (body instanceof RawJson ? rawMembersOf(body).get(TYPE_NOTES) : undefined);
+/** Return whether the message has a place in an ordered group, which its copy would lose. Throws an Error if its queue forbids that. */
+const isInOrderedGroup = async (queue, message) => {
+  if (!message.group || message.dead_letter) return false;
 
-/** Return the edited body. Throws an Error if it has lost the notes of a task's job, which could not run without them. */
-const readEditedBody = (values, message) => {
-  const edited = readBody(values);
-  if (notesOf(message.body) && !notesOf(edited.body)) throw new Error(`Keep "${TYPE_NOTES}" in the body, so that the arguments keep their types. If none needs a type, write "${TYPE_NOTES}": {}.`);
-  return edited;
+  const settings = await get(path`v1/queues/${queue}`);
+  if (settings.strict_order) throw new Error(`${queue} has a strict order, so a waiting job of a group cannot be edited.`);
+  return settings.max_leased_per_group === 1;
 };
 
-const isInOrderedGroup = async (queue, message) => Boolean(message.group) && !message.dead_letter && (await get(path`v1/queues/${queue}`)).max_leased_per_group === 1;
+/** Say where the copy goes. `isStop` is the result of `stopsItsGroup`. */
+const placeText = ({ group }, isStop) => {
+  if (isStop === false) return "A copy with your changes replaces this message, at the end of the queue.";
+
+  const otherGroup = "With another group, it goes to the end of the queue, and the old group stays stopped.";
+  if (isStop) return [isolated`The group ${group} has stopped at this job. A copy with your changes returns to its old place, and runs first. `, otherGroup];
+  return [isolated`A copy with your changes replaces this message, at the end of the queue. But if the group ${group} has stopped at this job, the copy returns to its old place. `, otherGroup];
+};
 
 /** Return the fields of the request for the values that differ from `before`, so that everything else stays byte for byte. */
 const changes = (values, before, message) => ({
   ...((values.body !== before.body || values.format !== before.format) && readEditedBody(values, message)),
-  ...(values.attributes !== before.attributes && { attributes: parseJsonField("Attributes", values.attributes.trim() || "{}") }),
+  ...(values.attributes !== before.attributes && { attributes: readAttributes(values) }),
   ...(values.group !== before.group && { group: values.group || null }),
-  ...(values.priority !== before.priority && { priority: Number(values.priority) }),
+  ...(values.priority !== before.priority && { priority: readPriority(values) }),
   ...(values.drop && { drop_checkpoints: true }),
   ...(values.reorder && { reorder: true }),
 });
@@ -60,10 +61,12 @@ const changes = (values, before, message) => ({
 export const editMessage = async (queue, id) => {
   let message;
   let isOrdered;
+  let isStop;
   try {
     message = await readMessage(queue, id);
     if (!mayEdit(queue, message)) throw new Error(`The message is ${message.state} now.`);
     isOrdered = await isInOrderedGroup(queue, message);
+    isStop = await stopsItsGroup(message);
   } catch (error) {
     notice(error.message);
     return false;
@@ -72,11 +75,10 @@ export const editMessage = async (queue, id) => {
   let before = null;
   const response = await requestDialog({
     title: `Edit and send to ${originOf(message) || queue}`,
-    text: `A copy with your changes replaces this message, at the end of the queue. The copy keeps its checkpoints, its batch, and the next steps of its chain, unless an error callback has ended the chain.${delay}`,
+    text: [placeText(message, isStop), ` The copy keeps its checkpoints, its batch, and the next steps of its chain, unless an error callback has ended the chain.${delay}`],
     button: "Send",
     fields: [
-      isEncrypted(message) ? h("p", { class: "level look" }, "The body is encrypted. To change it, call edit_message of a Python client that has the codec.") : bodyFields(message),
-      notesOf(message.body) && h("p", {}, `"${TYPE_NOTES}" names the types of the arguments. If you add, move or remove a value, change it too.`),
+      bodyFields(message, "edit_message"),
       savedWork(message),
       message.wait_for && h("p", { class: "level look" }, isolated`The copy keeps ${message.waiting ? "its wait" : "the outcome of its wait"} for the signal ${message.wait_for}. An approval of the old body also counts for the new one.`),
       headerFields(message),

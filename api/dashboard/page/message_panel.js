@@ -4,7 +4,7 @@ import { notice, requestDialog } from "./dialog.js";
 import { h } from "./dom.js";
 import { endLease } from "./end_leases.js";
 import { path, request } from "./http.js";
-import { cancelMessageButton, hasChanged } from "./message_actions.js";
+import { STOP_CONSENT, abandonedGroups, cancelMessageButton, hasChanged, unchangedText } from "./message_actions.js";
 import { messageBody, messageContent } from "./message_content.js";
 import { editMessage, mayEdit } from "./message_edit.js";
 import { historyEvents, openThereLink } from "./message_history.js";
@@ -13,6 +13,13 @@ import { may } from "./permissions.js";
 import { urlOf } from "./routing.js";
 import { panelHeading } from "./side_panel.js";
 import { signalButton } from "./signals.js";
+
+/** Say what the action does to the message. */
+const effectOf = (action, message) => {
+  if (action === "redrive") return `It returns to ${message.dead_letter.queue}, with a new id.`;
+  if (action === "ready") return message.waiting ? "It runs without the signal, as after its timeout." : "Its delay ends.";
+  return "It is removed from its queue, and no worker gets it.";
+};
 
 const historySection = (id, history, message) =>
   h(
@@ -37,13 +44,14 @@ export const messagePanel = (queue, message, history, controls) => {
     const buildRequest = () => ({ method: "POST", path: path`v1/queues/${queue}/messages/${action}`, body: { ids: [message.id] } });
     const send = async (item) => {
       const isSpared = action === "delete" && (await hasChanged(queue, message));
-      return isSpared ? { results: [{ status: "no longer in that state" }] } : request(item.method, item.path, item.body);
+      return isSpared ? { results: [{ status: "is no longer in that state" }] } : request(item.method, item.path, item.body);
     };
     const onClick = async () => {
-      const response = await requestDialog({ title: `${text}: ${message.id}?`, button: text, name: action === "delete" ? queue : null, buildRequest, send });
+      const deletion = action === "delete" && { name: queue, risks: { find: () => abandonedGroups([message]), consent: STOP_CONSENT } };
+      const response = await requestDialog({ title: `${text}: ${message.id}?`, text: effectOf(action, message), button: text, buildRequest, send, ...deletion });
       if (!response) return;
       const [{ status }] = response.results;
-      if (status !== "done") notice(`Nothing was changed: the message is ${status}.`);
+      if (status !== "done") notice(`Nothing was changed: the message ${unchangedText(status)}.`);
     };
     return h("button", { type: "button", class: action === "delete" ? "danger" : null, click: onClick }, text);
   };

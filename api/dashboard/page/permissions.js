@@ -26,6 +26,15 @@ export const may = (scope, name) =>
 /** Return whether the token has any scope on the name. Otherwise the node does not reveal whether such a queue or batch exists. */
 export const maySee = (name) => !token || token.grants.some((grant) => may(grant.scope, name));
 
+/** Return the names and prefixes, such as `shop*`, that the token may see. None of them covers another. */
+export const grantedNames = () => {
+  const all = token ? [...new Set(token.grants.filter((grant) => grant.scope !== "cancel").map((grant) => grant.names))] : ["*"];
+  return all.filter((names) => !all.some((other) => other !== names && other.endsWith("*") && covers(other, names)));
+};
+
+/** Return whether the token may create a queue, a topic or a schedule of some name. */
+export const mayCreate = () => !token || token.grants.some((grant) => grant.scope === "admin");
+
 /** Return whether the token may manage nodes and tokens. */
 export const mayManageCluster = () =>
   !token || (token.namespace === "*" && token.grants.some((grant) => grant.scope === "admin" && grant.names === "*"));

@@ -2,6 +2,7 @@
 
 import { deadLetterQueueOf, messageCount } from "./dead_letter_counts.js";
 import { duration, pluralize } from "./format.js";
+import { stoppedGroupSentences } from "./group_stop_notes.js";
 import { get, path } from "./http.js";
 import { maySee } from "./permissions.js";
 
@@ -59,9 +60,10 @@ const undoOutlook = (archive, stats) => {
 /** Return `{canUndo, sentences}`. A request that fails makes its sentence vaguer, and never prevents the purge. */
 export const purgeOutlook = async (queue, { deletesQueue }) => {
   const read = (rest) => get(path`v1/queues/${queue}` + rest).catch(() => null);
-  const [settings, stats, archive, workflows] = await Promise.all([read(""), read("/stats"), read("/archive"), workflowSentences(queue)]);
+  const [settings, stats, archive, held, workflows] = await Promise.all([read(""), read("/stats"), read("/archive"), read("/origins"), workflowSentences(queue)]);
+  const stops = await stoppedGroupSentences(Object.keys(held?.origins ?? {}).map((origin) => ({ origin })));
   const deadLetters = await deadLetterSentence(settings && deadLetterQueueOf(settings));
 
   const { canUndo, text } = undoOutlook(archive, stats);
-  return { canUndo, sentences: [resultsSentence(settings, stats, deletesQueue), ...workflows, deadLetters, text].filter(Boolean) };
+  return { canUndo, sentences: [resultsSentence(settings, stats, deletesQueue), ...workflows, ...stops, deadLetters, text].filter(Boolean) };
 };

@@ -7,7 +7,7 @@ import { h, render } from "./dom.js";
 import { age, bytes, count, inLocalTime, pluralize, rate } from "./format.js";
 import { queueLink } from "./links.js";
 import { live, rateOf } from "./live_state.js";
-import { may, maySee } from "./permissions.js";
+import { mayCreate, maySee } from "./permissions.js";
 import { createQueue } from "./queue_actions.js";
 import { failureShare, recentAttempts } from "./recent_attempts.js";
 import { storeFilter, urlOf, withFilter } from "./routing.js";
@@ -96,7 +96,7 @@ export const queues = (params) => {
   };
   return {
     title: "Queues",
-    actions: [may("admin", "") && h("button", { class: "main", click: createQueue }, "New queue")],
+    actions: [mayCreate() && h("button", { class: "main", click: createQueue }, "New queue")],
     element: h("div", { class: "full" }, h("div", { class: "bar" }, filter, status), table.element),
     update: () => update(),
   };

@@ -174,10 +174,14 @@ export const messages = (queue, initial) => {
   };
   const drawActions = () => {
     const what = selected.size ? `${selected.size} selected` : "all found";
-    // A selection can also be redriven if it has no dead letters, which moves it to another queue.
-    const mayRedrive = selected.size > 0 || deadLetterSources(queue).length > 0 || page.messages.some((message) => message.dead_letter);
+    const chosen = page.messages.filter((message) => !selected.size || selected.has(message.id));
+    const holdsDeadLetters = deadLetterSources(queue).length > 0;
+    const applies = {
+      redrive: chosen.some((message) => message.dead_letter) || (holdsDeadLetters && !selected.size),
+      move: chosen.some((message) => !message.dead_letter) && (holdsDeadLetters || selected.size > 0),
+    };
     const fitsState = ({ states: allowedStates }) => !allowedStates || allowedStates.includes(shown?.state);
-    const offered = Object.entries(ACTIONS).filter(([name, action]) => fitsState(action) && (name !== "redrive" || mayRedrive));
+    const offered = Object.entries(ACTIONS).filter(([name, action]) => fitsState(action) && (applies[name] ?? true));
     const button = ([action, { title, danger }]) =>
       h("button", { "data-key": action, class: danger ? "danger" : null, disabled: !isShown(), click: () => act(action) }, `${title} ${what}`);
     render(actions, may("admin", queue) && page.messages.length > 0 && shown?.state !== "leased" && offered.map(button));

@@ -5,18 +5,20 @@ import { deadLetterCounts, deadLetterQueueOf, deadLetterSources, formatEstimate 
 import { fact, h, render } from "./dom.js";
 import { age, bytes, count, duration, elapsed, rate } from "./format.js";
 import { queueCharts } from "./history_charts.js";
-import { get, getAll, path } from "./http.js";
+import { get, path } from "./http.js";
 import { queueLink } from "./links.js";
 import { live, rateOf } from "./live_state.js";
 import { menu } from "./menu.js";
 import { mutedTypes } from "./mute_causes.js";
 import { may, maySee } from "./permissions.js";
 import { poll } from "./polling.js";
-import { deleteQueue, enqueue, pauseText, purgeQueue, redriveAll, togglePause } from "./queue_actions.js";
+import { deleteQueue, enqueue, pauseText, purgeQueue, togglePause } from "./queue_actions.js";
+import { moveReadyMessages, redriveAll, redriveDeadLetters } from "./queue_redrives.js";
 import { TABS } from "./queue_tabs.js";
 import { redriveProgress } from "./redrive_progress.js";
 import { undoOffer } from "./replays.js";
 import { urlOf, withFilter } from "./routing.js";
+import { listVisible } from "./visible_lists.js";
 
 const POLL_MS = 3000;
 /** The skipped ticks are loaded less often, because that lists all schedules. */
@@ -142,7 +144,7 @@ export const queue = (name, { parts, filter }) => {
     render(problem);
   };
   const loadSchedules = async () => {
-    schedules = (await getAll("schedules")).filter((schedule) => schedule.queue === name && schedule.skipped > 0);
+    schedules = (await listVisible("schedules")).filter((schedule) => schedule.queue === name && schedule.skipped > 0);
   };
   const isPaused = () => Boolean((live.queues.get(name) ?? settings)?.paused);
   const pause = h("button", { click: () => togglePause(name, isPaused()) }, "Pause");
@@ -171,7 +173,8 @@ export const queue = (name, { parts, filter }) => {
   };
   const menuItems = [
     enqueueItem,
-    h("button", { click: () => redriveAll(name) }, "Redrive"),
+    h("button", { click: () => redriveDeadLetters(name) }, "Redrive dead letters"),
+    h("button", { click: () => moveReadyMessages(name) }, "Move ready messages"),
     h("button", { class: "danger", click: () => purgeQueue(name) }, "Purge"),
     h("button", { class: "danger", click: () => deleteQueue(name) }, "Delete"),
   ];

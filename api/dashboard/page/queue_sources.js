@@ -1,10 +1,11 @@
 // Lists the topics and schedules that send messages to a queue.
 
 import { h, render } from "./dom.js";
-import { get, getAll, path } from "./http.js";
+import { get, path } from "./http.js";
 import { topicLink } from "./links.js";
 import { poll } from "./polling.js";
 import { urlOf } from "./routing.js";
+import { listVisible } from "./visible_lists.js";
 
 /** Only this many topics are checked for a subscription of the queue. Each topic's own page lists all of its queues. */
 const TOPICS_MAX = 50;
@@ -12,7 +13,7 @@ const TOPICS_MAX = 50;
 const POLL_MS = 60000;
 
 const find = async (queue) => {
-  const [schedules, { topics }] = await Promise.all([getAll("schedules"), get(`v1/topics?limit=${TOPICS_MAX}`)]);
+  const [schedules, topics] = await Promise.all([listVisible("schedules"), listVisible("topics", TOPICS_MAX)]);
   const subscribed = await Promise.all(
     topics.map(async (topic) => (await get(path`v1/topics/${topic.name}/subscriptions`)).subscriptions.some((item) => item.queue === queue)),
   );

@@ -1,4 +1,4 @@
-// Shows the progress of a queue's running redrive with a Cancel button, or why the redrive failed.
+// Shows the progress of a queue's running redrive with a Cancel button, and how the redrive has ended.
 
 import { notice } from "./dialog.js";
 import { h, render } from "./dom.js";
@@ -10,17 +10,29 @@ import { poll, reloadAll } from "./polling.js";
 
 const POLL_MS = 2000;
 
+const outcomeText = ({ state, moved, skipped, to, filter, max_redrives: redrivesMax }) => {
+  const done = `${pluralize(moved, "message was", "messages were")} ${to ? `moved to ${to}` : "redriven"}${state === "cancelled" ? " before the cancellation" : ""}.`;
+  const why = to ? "a strict order keeps the jobs of a group in place" : "a message that is no dead letter, or whose queue is gone, has no queue to return to";
+  const hasConditions = Object.keys(filter ?? {}).length > 0 || Boolean(redrivesMax);
+  return skipped ? `${done} ${count(skipped)} stayed${hasConditions ? "" : `: ${why}`}.` : done;
+};
+
 /** Return the element. The end of a redrive counts as an action, even if the redrive began and ended between two polls. */
 export const redriveProgress = (name) => {
   const element = h("div", { class: "offer", role: "status" });
   /** When the latest redrive ended: null if none has, and undefined until the first response. */
   let lastEndMs;
-  const noteEnd = (endMs) => {
-    if (endMs !== null && lastEndMs !== undefined && endMs !== lastEndMs) reloadAll();
+  const noteEnd = (state) => {
+    const endMs = state?.ended_at_ms ?? null;
+    const hasJustEnded = endMs !== null && lastEndMs !== undefined && endMs !== lastEndMs;
     lastEndMs = endMs;
+    if (!hasJustEnded) return;
+
+    if (state.state !== "failed") notice(outcomeText(state));
+    reloadAll();
   };
   const draw = (state) => {
-    noteEnd(state?.ended_at_ms ?? null);
+    noteEnd(state);
     if (state?.state === "failed") {
       const text = `The redrive to ${state.to} failed after ${pluralize(state.moved, "message")}: the queue was deleted.`;
       return render(element, h("div", { class: "bar" }, text));
@@ -36,7 +48,7 @@ export const redriveProgress = (name) => {
       h(
         "div",
         { class: "bar" },
-        `Redriving: ${count(state.moved)} of ${count(total)} moved`,
+        `${state.to ? `Moving to ${state.to}` : "Redriving"}: ${count(state.moved)} of ${count(total)} moved`,
         h("progress", { max: total || 1, value: state.moved + state.skipped, "aria-label": "Redrive" }),
         may("admin", name) && h("button", { click: cancel }, "Cancel"),
       ),

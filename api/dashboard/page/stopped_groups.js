@@ -5,6 +5,7 @@ import { notice, requestDialog } from "./dialog.js";
 import { isolated } from "./dom.js";
 import { path, unlessMissing } from "./http.js";
 import { live, revisionOf } from "./live_state.js";
+import { unchangedText } from "./message_actions.js";
 import { hasEnded, readHistory } from "./message_history.js";
 import { findMessages } from "./message_search.js";
 import { may } from "./permissions.js";
@@ -82,5 +83,5 @@ export const redriveStoppedJob = async ({ queue, group, message }, letter) => {
   if (!response) return;
 
   const [{ status }] = response.results;
-  notice(status === "done" ? "The job was redriven." : `Nothing was changed: the message is ${status}.`);
+  notice(status === "done" ? "The job was redriven." : `Nothing was changed: the message ${unchangedText(status)}.`);
 };

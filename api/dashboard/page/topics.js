@@ -3,13 +3,15 @@
 import { checkbox, field, notice, requestDialog } from "./dialog.js";
 import { debounce, h, render, simpleTable } from "./dom.js";
 import { count, pluralize } from "./format.js";
-import { get, getAll, idempotentSender, path, putIfMissing, request } from "./http.js";
+import { get, idempotentSender, path, putIfMissing, request } from "./http.js";
 import { queueLink, topicLink } from "./links.js";
 import { menu } from "./menu.js";
 import { messageFields, parseJsonField, readMessage } from "./message_form.js";
-import { may } from "./permissions.js";
+import { may, mayCreate } from "./permissions.js";
 import { poll } from "./polling.js";
 import { urlOf } from "./routing.js";
+import { checkedName } from "./typed_fields.js";
+import { listVisible } from "./visible_lists.js";
 import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
 
 const POLL_MS = 10000;
@@ -17,7 +19,7 @@ const POLL_MS = 10000;
 export const topics = () => {
   const list = h("div");
   const load = async ({ isCurrent }) => {
-    const items = await getAll("topics");
+    const items = await listVisible("topics");
     if (!isCurrent()) return;
 
     const row = (topic) => h("tr", {}, h("td", {}, topicLink(topic.name)), h("td", { class: "number" }, count(topic.published)));
@@ -33,14 +35,15 @@ export const topics = () => {
       title: "New topic",
       button: "Create",
       fields: [field("Name", "name", { required: true })],
-      buildRequest: (values) => ({ method: "PUT", path: path`v1/topics/${values.name || "NAME"}`, body: {} }),
+      buildRequest: (values) => ({ method: "PUT", path: path`v1/topics/${checkedName("Name", values.name || "NAME")}`, body: {} }),
+      send: (built, progress) => putIfMissing(built, progress, ({ name }) => `There is a topic ${name} already.`),
     });
     if (created) location.hash = urlOf("topics", created.name);
   };
   poll(list, load, { intervalMs: POLL_MS, onError: (error) => render(list, error.message) });
   return {
     title: "Topics",
-    actions: [may("admin", "") && h("button", { class: "main", click: create }, "New topic")],
+    actions: [mayCreate() && h("button", { class: "main", click: create }, "New topic")],
     element: list,
   };
 };
@@ -70,6 +73,7 @@ export const topic = (name) => {
   const remove = async (queue) => {
     await requestDialog({
       title: `Unsubscribe ${queue}?`,
+      text: "It gets no further messages of this topic, and keeps those that it has.",
       button: "Unsubscribe",
       buildRequest: () => ({ method: "DELETE", path: `${base}${path`/subscriptions/${queue}`}` }),
       send: idempotentSender(),
@@ -81,9 +85,10 @@ export const topic = (name) => {
       `${queue} already gets ${Object.keys(filter).length ? JSON.stringify(filter) : "every message"}. A queue has one filter for each topic: combine both filters, and choose to replace the subscription.`;
     await requestDialog({
       title: `Subscribe a queue to ${name}`,
+      text: "It gets the messages that are published from now on. A queue that does not exist is created.",
       button: "Subscribe",
       fields: [field("Queue", "queue", { required: true }), field("Filter", "filter", { value: "{}" }, "JSON, such as {\"color\": [\"red\"]}. {} takes every message."), replace],
-      buildRequest: (values) => ({ method: "PUT", path: `${base}${path`/subscriptions/${values.queue || "QUEUE"}`}`, body: { filter: parseJsonField("Filter", values.filter) } }),
+      buildRequest: (values) => ({ method: "PUT", path: `${base}${path`/subscriptions/${checkedName("Queue", values.queue || "QUEUE")}`}`, body: { filter: parseJsonField("Filter", values.filter) } }),
       send: (built, progress) => (replace.control.checked ? request(built.method, built.path, built.body) : putIfMissing(built, progress, describe)),
     });
   };

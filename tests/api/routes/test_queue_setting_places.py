@@ -32,7 +32,7 @@ SETTING_PLACES = {
     "QueueChanges in client/settings.py": {*settings.QueueChanges.__annotations__, "partitions"},
     "QueueState in client/settings.py": {*settings.QueueState.__annotations__},
     "SETTINGS in cli/queues/queue_setting_options.py": {*SETTINGS, "paused", "partitions"},
-    "NUMERIC_SETTINGS in api/dashboard/page/queue_actions.js": words_in("api/dashboard/page/queue_actions.js")
+    "AMOUNTS in api/dashboard/page/queue_actions.js": words_in("api/dashboard/page/queue_actions.js")
     | {"backoff", "dedup_window_seconds", "fair", "group_rate_limit", "partitions"},
     "the table of settings in docs/writing-jobs/queues.md": rows_of_manual(),
 }
