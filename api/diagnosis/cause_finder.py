@@ -46,6 +46,7 @@ from raftq.api.history.activity_log import ActivityLog, query_last_pauses
 from raftq.api.history.stats_history import MINUTE_MS, StatsHistory
 from raftq.api.http import identifiers
 from raftq.api.interfaces import Node
+from raftq.api.routes.messages.failure_reasons import ReasonCount
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP, Scanner
 from raftq.api.trackers.consumer_records import ConsumerTracker
 from raftq.api.trackers.lease_sampler import LeaseSampler
@@ -345,6 +346,8 @@ class CauseFinder:
                     partitioned_queue=identifiers.queue_name(names[-1]) if len(names) > 1 else None,
                     has_short_lease=bool(queue.failing and describe_late_acks(IncidentReads(view).shares(names[-1]))),
                     has_settled_lately=bool(consumers.workers) and _has_settled_lately(view, names[-1], now_ms),
+                    dead_letter_of_stop=queue.stopped_groups and view.dead_letter_of(queue.stopped_groups.stop.failed),
+                    has_strict_origin=_has_strict_origin(view, queue, reasons.get(queue.key, ())),
                 )
                 findings += self._apply_rules(facts)
             return findings
@@ -502,6 +505,16 @@ class CauseFinder:
                 dead_letter_queues = view.dead_letter_queues_of_batch(batch.number) if batch.dead else ()
                 findings += batch_rules.find(batch, now_ms, has_dead_letters=bool(dead_letter_queues))
         return findings, cursor
+
+
+def _has_strict_origin(view: View, queue: QueueDiagnostics, reasons: Sequence[ReasonCount]) -> bool:
+    """The name of `QUEUE.dead` reveals an origin even before its reasons are counted."""
+    if not queue.holds_dead_letters:
+        return False
+
+    namespace, name = identifiers.split_key(queue.key)
+    origins = {name.removesuffix(".dead"), *(origin for reason in reasons for origin in reason.origins)}
+    return any("strict_order" in view.options(f"{namespace}/{origin}") for origin in origins)
 
 
 def _has_settled_lately(view: View, key: str, now_ms: int) -> bool:

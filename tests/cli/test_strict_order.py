@@ -2,6 +2,7 @@
 
 # ruff: noqa: F811 - imported fixtures
 
+import re
 from itertools import pairwise
 from weakref import WeakKeyDictionary
 
@@ -49,6 +50,43 @@ async def test_the_commands_show_a_stop_and_only_a_skip_ends_it(site: Site) -> N
 
     await site.raftq("queues", "resume", "jobs", "--group", "ada", "--skip-failed")
     assert await drain(site) == [2]
+
+
+async def advised_redrives(site: Site, *queue: str) -> list[str]:
+    causes = (await site.raftq("why", *queue, "--json")).json["causes"]
+    return re.findall(r"`raftq (\w+ redrive [^`]+)`", " ".join(cause["help"] for cause in causes))
+
+
+@pytest.mark.parametrize("settings", [{}, {"dead_letter_queue": "failed"}, {"partitions": 2}])
+async def test_the_advised_redrive_runs_no_job_that_was_skipped(site: Site, settings: dict) -> None:
+    await site.client.define_queue("jobs", {"strict_order": True} | settings)
+    for group in "skipped", "ada":
+        await site.client.enqueue("jobs", [NewMessage(body=f"{group} {number}", group=group) for number in (1, 2)])
+        await site.client.reject("jobs", [message.receipt for message in await site.client.lease("jobs")])
+    await site.client.resume("jobs", group="skipped", skip_failed=True)
+    assert await drain(site) == ["skipped 2"]
+
+    [redrive] = await advised_redrives(site, "jobs")
+    assert {*await advised_redrives(site)} == {redrive, f"messages redrive {redrive.split()[2]} ID..."}
+    await site.raftq(*redrive.split())
+    assert await drain(site) == ["ada 1", "ada 2"]
+
+
+@pytest.mark.parametrize("fate", ["deleted", "redriven elsewhere", "moved"])
+async def test_a_redrive_is_advised_only_while_the_job_has_a_dead_letter(site: Site, fate: str) -> None:
+    await stop(site)
+    await site.client.define_queue("other")
+    [letter] = [letter.id async for letter in site.client.find("jobs.dead")]
+    if fate == "deleted":
+        await site.client.delete_messages("jobs.dead", [letter])
+    elif fate == "moved":
+        await site.raftq("move", "jobs.dead", "--to", "other")
+    else:
+        await site.client.redrive_messages("jobs.dead", [letter], to="other")
+
+    for redrive in await advised_redrives(site, "jobs"):
+        assert (await site.raftq(*redrive.split())).code == 0
+    assert [body for body in await drain(site) if body != "other"] == ([1, 2] if fate == "moved" else [])
 
 
 async def test_settings_that_omit_strict_order_keep_it(site: Site, tmp_path) -> None:

@@ -70,6 +70,13 @@ async def _fill(url: str, namespace: str) -> dict[str, str]:
     }
 
 
+async def _new_dead_letter(url: str) -> str:
+    async with AsyncClient(url, namespace="shop") as client:
+        await client.queue("failing").enqueue("x")
+        await client.reject("failing", [message.receipt for message in await client.lease("failing")])
+        return (await client.peek("failing.dead")).messages[0].id
+
+
 async def _state(url: str, namespace: str) -> list[Any]:
     async with AsyncClient(url, namespace=namespace) as client:
         queues = await client.queues()
@@ -118,7 +125,7 @@ async def test_the_commands_of_every_cause_change_only_the_users_namespace_and_c
         for command in sorted(printed, key=lambda line: (line.startswith("move"), line.startswith("messages cancel"))):
             words = [placeholders.get(word, word) for word in shlex.split(command)]
             if words[:2] == ["messages", "redrive"]:
-                words[-2:] = facts["dead_letter_queue"], facts["dead_letter"]
+                words[-2:] = "failing.dead", await _new_dead_letter(url)
             if "--failed-message" in words:
                 words[words.index("jobs")] = "ledger"
                 words[-1] = facts["failed_message"]

@@ -819,6 +819,10 @@ class Cause(Model, kw_only=True):
     reason: str | None = None
     #: Number of messages that are waiting because of this problem.
     waiting: int | None = None
+    #: For a stopped group: the id of the failed job's dead letter, if one was found. Set only with the `read` scope.
+    dead_letter: str | None = None
+    #: The queue that has this dead letter.
+    dead_letter_queue: str | None = None
 
 
 class Restart(Model, kw_only=True):

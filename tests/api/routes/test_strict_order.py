@@ -89,7 +89,7 @@ async def test_causes_groups_and_metrics_show_a_stop_even_without_waiting_jobs(c
             "ada",
             failed,
         )
-        assert "`raftq queues redrive jobs.dead`" in cause["help"]
+        assert f"`raftq messages redrive jobs.dead {cause['dead_letter']}`" in cause["help"]
         assert f"`raftq queues resume jobs --group ada --skip-failed --failed-message {failed}`" in cause["help"]
 
     metrics = (await client("GET", "/metrics/detailed")).data.decode()
@@ -101,7 +101,7 @@ async def test_a_producers_token_does_not_learn_the_group(client: Client) -> Non
     client.node.tokens_required = True
     causes = (await client("GET", f"{QUEUE}/causes", headers=bearer(client, "produce:jobs"))).json["causes"]
     assert [cause["type"] for cause in causes] == ["stopped-group"]
-    assert "ada" not in str(causes)
+    assert ("ada" in str(causes), "dead_letter" in causes[0]) == (False, False)
 
 
 @pytest.mark.parametrize("partitions", [None, 3])

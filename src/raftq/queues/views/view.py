@@ -1,6 +1,6 @@
 """`View`: read-only access to the applied state, which combines the queries of the core and of every feature."""
 
-from raftq.queues import keys
+from raftq.queues import keys, message_format
 from raftq.queues.features.archive_options import ArchiveReads
 from raftq.queues.features.attempts import AttemptReads
 from raftq.queues.features.backups import BackupReads
@@ -42,7 +42,7 @@ from raftq.queues.reads import (
     QueueInfo,
     Reads,
 )
-from raftq.queues.records import QueueRecord
+from raftq.queues.records import MessagePosition, QueueRecord
 from raftq.queues.state import State
 from raftq.queues.views import diagnostics, next_lease_estimate
 from raftq.queues.views.diagnostics import QueueDiagnostics
@@ -172,6 +172,25 @@ class View(
         """Return how many more messages `max_leased` allows to be leased, or None if the queue has no such limit."""
         limits = self._state.component(LeaseLimits)
         return limits.allowed(key, limits.limits[key]) if key in limits.limits else None
+
+    def dead_letter_of(self, failed: MessagePosition) -> tuple[str, MessagePosition] | None:
+        """Return the queue key and position of the dead letter whose redrive would end the stop of a failed message.
+
+        None does not prove that it is gone: a purge of the message's former queue removes the link.
+        """
+        found = self.moved_to(failed)
+        if found is None or self.queue_quarantine(found[0]) is not None:
+            return None
+
+        queue_number, priority, number = found[1]
+        blocks = self._state.blocks
+        stored = blocks.find_live(queue_number, priority, number)
+        if stored is None:
+            return None
+
+        [header] = blocks.block_of(queue_number, stored).headers(number - stored.block, 1)
+        dead = message_format.extension_of(header).dead
+        return found if dead is not None and (dead.queue_number, dead.priority, dead.number) == failed else None
 
     def diagnostics(self, key: str, failures_min: int) -> QueueDiagnostics | None:
         """Return the facts that explain why a queue's messages are waiting, including a message that has failed at
