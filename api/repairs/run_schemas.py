@@ -56,7 +56,8 @@ class UndoRequest(RunRequest, kw_only=True):
     purge: _Number | None = None
     #: Or its wall time: a whole minute stands for that minute, and any other time for one second.
     at_ms: _Number | None = None
-    #: Also enqueue parts of batches, and steps whose failure message was sent, as plain messages.
+    #: Also enqueue parts of batches, chains that lead to one, and steps whose failure message was sent, outside their
+    #: batches.
     with_parts: bool = False
     #: Restore into this queue instead. It gets the old settings where it has none. Needs `admin` and `produce` on it.
     to: Name | None = None

@@ -58,7 +58,7 @@ def test_the_prompt_counts_what_is_dropped_and_what_remains(page: Any, home: str
     assert consequences == [
         RESULTS,
         "2 error callbacks are dropped, and not sent.",
-        "3 parts of batches count as lost. An undo skips such parts.",
+        "3 parts of batches count as lost. An undo skips such parts, and the chains that lead to them.",
         (
             "1 batch finishes, and sends the follow-ups that need no success, such as error callbacks. "
             "No undo reopens a batch."

@@ -236,6 +236,6 @@ async def test_the_purge_of_steps_names_the_batch_that_their_later_steps_belong_
         await send(site, 3, then=[NextMessage(queue="steps", body="part", batch="import")])
 
     for text in await prompt_and_result(site, "purge"):
-        assert "3 parts are counted as lost by a batch. An undo returns such" in text
+        assert "3 messages are counted as lost by a batch. An undo skips such parts, and the chains" in text
         assert "1 batch finishes, and sends the follow-ups that need no success, such as error callbacks." in text
     assert (await site.client.read("/v1/batches/import", dict))["lost"] == 3

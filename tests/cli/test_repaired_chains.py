@@ -41,7 +41,7 @@ async def test_a_copy_sends_no_part_of_a_cancelled_batch_and_keeps_the_other_ste
     await send_beside_batches(site, [ship, mail])
     await site.cause_need_for(tool)
 
-    left_out = (await site.repair(tool, "--json")).json["left_out"]
+    left_out = (await site.repair(tool, "--json", *["--with-parts"] * (tool != "restore"))).json["left_out"]
     assert {kind: left_out[kind]["count"] for kind in ("cancelled_step", "batch")} == {"cancelled_step": 2, "batch": 1}
     assert await finish(site, "jobs") == [1]
     assert await finish(site, "steps") == ["mail", "after mail"]
@@ -96,6 +96,54 @@ async def test_the_copies_of_any_chains_send_as_many_steps_as_their_originals(si
     assert "cancelled_step" in (await site.repair("restore", "--as", "copy", "--json")).json["left_out"]
     await finish(site, "copy")
     assert await finish(site, "steps") == of_originals != []
+
+
+@pytest.mark.parametrize("tool", ["undo of a purge", "undo of a deletion"])
+async def test_an_undo_ships_no_chain_whose_batch_has_sent_its_refund(site, tool):
+    async with site.client.batch("order", then=[REFUND]):
+        await site.send(then=[step("label", then=[step("ship", batch="order")])])
+    await site.send(then=[step("mail")])
+    await site.cause_need_for(tool)
+    assert await finish(site, "steps") == ["refund"]
+
+    assert "Up to 1 message would return" in (await site.repair(tool, "--dry-run")).out
+    assert (await site.repair(tool, "--json")).json["left_out"]["part"]["count"] == 1
+    assert (await finish(site, "jobs"), await finish(site, "steps")) == ([1], ["mail"])
+
+    await site.repair(tool, "--with-parts")
+    assert (await finish(site, "jobs"), await finish(site, "steps")) == ([1], ["label", "ship"])
+
+
+async def test_a_skipped_chain_still_returns_on_request_after_its_batch_was_cancelled(site):
+    async with site.client.batch("order") as batch:
+        await site.send(then=[step("ship", batch="order")])
+        await site.send("other", batch="order")
+    await site.cause_need_for("undo of a purge")
+    await site.repair("undo of a purge")
+    await batch.cancel()
+
+    await site.repair("undo of a purge", "--with-parts")
+    assert (await finish(site, "jobs"), await finish(site, "steps")) == ([1], [])
+
+
+def with_batches_as_bodies(then):
+    return [step(each.batch or "plain", batch=each.batch, then=with_batches_as_bodies(each.then)) for each in then]
+
+
+async def test_an_undo_of_any_chains_sends_no_former_part_unasked_and_each_job_once(site, drawn_chains):
+    jobs = [NewMessage(body=number, then=with_batches_as_bodies(then)) for number, then in enumerate(drawn_chains)]
+    async with site.client.batch("cancelled") as cancelled, site.client.batch("live"):
+        await site.client.enqueue("jobs", jobs)
+    await cancelled.cancel()
+    await site.cause_need_for("undo of a purge")
+
+    await site.repair("undo of a purge")
+    returned = await finish(site, "jobs")
+    assert {*await finish(site, "steps")} == {"plain"}
+
+    await site.repair("undo of a purge", "--with-parts")
+    assert sorted(returned + await finish(site, "jobs")) == [*range(len(jobs))]
+    assert {*await finish(site, "steps")} == {"plain", "live"}
 
 
 @pytest.mark.parametrize("tool", TOOLS)

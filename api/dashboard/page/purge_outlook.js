@@ -25,8 +25,8 @@ const workflowSentences = async (queue) => {
   return [
     preview.dropped_callbacks > 0 && `${callbacks(preview.dropped_callbacks)} dropped, and not sent.`,
     preview.sent_callbacks > 0 && `${callbacks(preview.sent_callbacks)} sent. An undo skips the jobs that send one.`,
-    skipped > 0 && `${lost(skipped)} An undo skips such parts.`,
-    preview.returning_parts > 0 && `${lost(preview.returning_parts)} An undo returns such dead letters and later steps, but not into their batches.`,
+    skipped > 0 && `${lost(skipped)} An undo skips such parts, and the chains that lead to them.`,
+    preview.returning_parts > 0 && `${lost(preview.returning_parts)} An undo returns such dead letters with their later steps, but not into their batches.`,
     preview.finished_batches > 0 &&
       `${amount(preview.finished_batches, "batch finishes, and sends the", "batches finish, and send the")} follow-ups that need no success, such as error callbacks. No undo reopens a batch.`,
     !preview.complete && "Not all error callbacks and parts of batches could be counted.",

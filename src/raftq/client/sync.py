@@ -1561,7 +1561,8 @@ class Client(SyncClient[AsyncClient]):
 
         Args:
             at, purge_id: Choose another purge, by its minute or second, or by its id from `archived_purges`.
-            with_parts: Also enqueue parts of batches, and steps whose failure message was sent, as plain messages.
+            with_parts: Also enqueue parts of batches, chains that lead to one, and steps whose failure message was
+                sent, outside their batches.
             to: Restore into this queue instead. It gets the old settings where it has none.
             partial: Continue even if the archive has a gap, or if the queue cannot get an old setting back.
             messages_per_second, again, dry_run, on_progress: As for `replay_archived`.

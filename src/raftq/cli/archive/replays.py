@@ -137,7 +137,7 @@ def replay(
     "--at", type=PastTime(), help="Undo the purge that happened in this minute or second, such as 14:03 (UTC)."
 )
 @click.option("--purge", "purge_id", type=Number(0), help="Undo the purge with this id.")
-@click.option("--with-parts", is_flag=True, help="Also enqueue the parts of batches, as plain messages.")
+@click.option("--with-parts", is_flag=True, help="Also enqueue parts of batches, and chains that lead to one.")
 @queue_option("--to", help="Restore into this queue instead. It gets the old settings where it has none.")
 @_run_options
 def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
@@ -199,11 +199,8 @@ def _choice_hint(plan: ReplayProgress) -> str:
 def _forecast(plan: UndoProgress, *, with_parts: bool) -> str:
     """Return a sentence about the messages that would return, after a space."""
     if plan.returning is None:
-        parts = (
-            ""
-            if with_parts
-            else "parts of batches (unless they are dead letters), steps whose error callback was sent, and "
-        )
+        skipped = "parts of batches with their chains (except dead letters), steps whose error callback was sent, and "
+        parts = "" if with_parts else skipped
         return f" It skips any {parts}cancelled or expired messages."
     return f" Up to {format_count(plan.returning)} would return." if plan.returning else " No message would return."
 

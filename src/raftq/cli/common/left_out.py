@@ -13,7 +13,7 @@ _MISSING: Final = {
     "refused": "refused by the cluster",
     "gap": "in a gap of the archive",
     "body": "archived without a body",
-    "part": "part of a batch, or of a chain whose failure message was sent",
+    "part": "part of a batch, or of a chain that leads into one or whose failure message was sent",
     "started_job": "a running Celery task, which only a token with admin can restore, as a dead letter",
     "before_since": "from before --since, but after the recovery or restore of the backup's cluster",
     "wait": "archived while waiting for a signal, without the timeout",

@@ -96,11 +96,14 @@ def _describe(preview: _Preview) -> Iterator[str]:
     if preview.sent_callbacks:
         yield f"{subject(preview.sent_callbacks, 'error callback')} sent. An undo skips the jobs that send one."
     if skipped := preview.parts - preview.returning_parts:
-        yield f"{subject(skipped, 'message')} counted as lost by a batch. An undo skips such parts."
+        yield (
+            f"{subject(skipped, 'message')} counted as lost by a batch. "
+            "An undo skips such parts, and the chains that lead to them."
+        )
     if preview.returning_parts:
         yield (
             f"{subject(preview.returning_parts, 'part')} counted as lost by a batch. "
-            "An undo returns such dead letters and later steps, but not into their batches."
+            "An undo returns such dead letters with their later steps, but not into their batches."
         )
     if count := preview.finished_batches:
         finish = "1 batch finishes, and sends the" if count == 1 else f"{count:,} batches finish, and send the"

@@ -192,7 +192,7 @@ class PartReads(Reads):
             effects.dropped_callbacks += callbacks
 
         # An undo returns every dead letter, since it runs only after a redrive.
-        is_skipped = is_cancelled or (not parts.dead and (bool(name) or (is_failure and callbacks > 0)))
+        returns = parts.dead and not is_cancelled
         lost = self._end_parts(effects, number, parts.live_count) if name else 0
         if name and not parts.dead:  # an undo also skips the parts of a batch that has failed
             lost = parts.live_count
@@ -202,7 +202,7 @@ class PartReads(Reads):
                 lost += 0 if later in batches.cancelled else ended
 
         effects.parts += lost
-        effects.returning_parts += 0 if is_skipped else lost
+        effects.returning_parts += lost if returns else 0
 
     def _end_parts(self, effects: PurgeEffects, number: int, count: int) -> int:
         """Count the batches that finish when these parts end. Return `count`, or 0 if their batch is not running."""
