@@ -78,4 +78,11 @@ class RestoreTarget(ResponseStruct):
     found: list[bool] | UnsetType = UNSET
 
 
+class QueueIdentity(ResponseStruct):
+    """Tells a queue apart from earlier queues of the same name."""
+
+    #: The log index at which the queue was created. A purge does not change it.
+    created_index: Count
+
+
 RESTORE: Final = Schema(RestoreRequest)

@@ -21,12 +21,12 @@ from raftq.api.repairs.decisions import (
     TargetMark,
 )
 from raftq.api.repairs.restore_runs import INHERITED, RestoreRun, Sources
-from raftq.api.repairs.restore_schemas import RESTORE, RestoreRequest, RestoreTarget
+from raftq.api.repairs.restore_schemas import RESTORE, QueueIdentity, RestoreRequest, RestoreTarget
 from raftq.api.repairs.runs import ARCHIVE_RUN
 from raftq.api.repairs.targets import EMPTIED, Target
 from raftq.api.request import auth
 from raftq.api.request.context import RequestContext
-from raftq.api.request.reads import linearizable_view
+from raftq.api.request.reads import linearizable_view, require_queue
 from raftq.api.routes.messages import copies
 from raftq.queues.views.view import View
 
@@ -46,6 +46,14 @@ async def begin(ctx: RequestContext) -> Response:
     if request.stage == "end":
         return ctx.respond(await _end(ctx, view, request))
     return ctx.respond(await _Beginning(ctx, view, request).run())
+
+
+async def identify(ctx: RequestContext) -> Response:
+    """GET /v1/queues/{queue}/restores: Identify a queue, so that a restore can tell whether its backup has this queue,
+    or an earlier one of the same name.
+    """
+    info = require_queue(await linearizable_view(ctx), ctx.queue)
+    return ctx.respond(QueueIdentity(info.created_index))
 
 
 def _find(ctx: RequestContext, view: View, request: RestoreRequest) -> RestoreTarget:

@@ -41,7 +41,7 @@ async def prepare(step: UndoStep, run: UndoRun, queue: PurgedQueue, definition: 
 
 
 async def _pause_next_groups(step: UndoStep, run: UndoRun, queue: PurgedQueue, definition: DefinitionCopier) -> bool:
-    """Return whether all groups are paused whose copies would run before their failed job.
+    """Return whether all groups are paused that were paused, or whose copies would run before their failed job.
 
     The progress is not saved. Another node starts again, which is harmless.
     """
@@ -49,7 +49,9 @@ async def _pause_next_groups(step: UndoStep, run: UndoRun, queue: PurgedQueue, d
     if target is None:
         return False
 
-    groups = queue.source.stopped_groups | _stops_left_behind(step, queue)
+    stopped = queue.source.stopped_groups | _stops_left_behind(step, queue)
+    held = _held_groups(step, queue) - stopped
+    groups = stopped | held
     paused = queue.paused_groups.setdefault((run.start_index, target.created_index), set())
     page = sorted(groups - paused)[:STEP_PAUSES_MAX]
     await definition.pause_groups(page)
@@ -57,7 +59,7 @@ async def _pause_next_groups(step: UndoStep, run: UndoRun, queue: PurgedQueue, d
 
     is_complete = groups <= paused
     if is_complete:
-        definition.report_stopped_groups(groups)
+        definition.report_pauses(stopped, held)
     return is_complete
 
 
@@ -76,6 +78,20 @@ def _stops_left_behind(step: UndoStep, queue: PurgedQueue) -> frozenset[str]:
     if purged is None or purged.created_index != source.created_index:  # the stops were deleted with that queue
         return queue.source.possibly_stopped_groups
     return frozenset(view.stopped_groups(source.key))
+
+
+def _held_groups(step: UndoStep, queue: PurgedQueue) -> frozenset[str]:
+    """Return the groups whose pauses go with the copies. While the purged queue exists, its present pauses count."""
+    view = step.ctx.node.replica.stale()
+    source = queue.source
+    purged = view.queue(source.info.key)
+    if purged is None or purged.created_index != source.info.created_index:
+        return frozenset(source.held_groups)
+    if step.to_key == purged.key:
+        return frozenset()
+
+    held = frozenset(view.held_groups(purged.key))
+    return held if source.purged_groups is None else held & source.purged_groups
 
 
 def _has_implicit_dead_letters(view: View, info: QueueInfo) -> bool:

@@ -11,6 +11,11 @@ from raftq.api.request.reads import up_to_date_view
 from raftq.api.routes.signals import explain_refusal
 from raftq.queues import commands, replies
 from raftq.queues.features.quarantine.quarantines import holding_queue
+from raftq.queues.features.queue_moves import cannot_pause
+from raftq.queues.views.view import View
+
+#: Number of pauses that a request examines. The state machine refuses a step for any other.
+_PAUSES_MAX = 500
 
 
 async def step(ctx: RequestContext) -> Response:
@@ -32,6 +37,7 @@ async def step(ctx: RequestContext) -> Response:
     if view.has_signals(queue):  # the signals of a partition belong to its whole queue
         auth.require(ctx, "admin", identifiers.queue_name(view.names(queue)[-1]))
         auth.require(ctx, "produce", identifiers.queue_name(view.names(command.target)[-1]))
+    _check_pauses(view, command)
     lost_keys = read_before_change(ctx, lambda view: view.next_lost_replace_keys(queue, command.target)) or []
     try:
         reply, _ = await propose(ctx, command, replies.MessagesMoved, queue)
@@ -61,3 +67,18 @@ async def step(ctx: RequestContext) -> Response:
             lost_signals=lost_signals,
         )
     )
+
+
+def _check_pauses(view: View, command: commands.MoveMessages) -> None:
+    """Raises Problem 409 before the move begins, if a later step would be refused for a ready message.
+
+    The indexes of a quarantined queue may be corrupt, and the pauses of a strict queue have their own refusal.
+    """
+    target = view.settings(command.target)
+    if target is None or target.max_leased_per_group is not None:
+        return
+    if view.queue_quarantine(command.queue) is not None or "strict_order" in view.options(command.queue):
+        return
+
+    if (group := view.held_group_with_ready(command.queue, _PAUSES_MAX)) is not None:
+        raise problems.Problem("conflict", f"{cannot_pause(command, group).detail}.")

@@ -320,3 +320,8 @@ SHORT_REGROUPING_STEPS: Final = 27
 
 #: The first part that fails for good can cancel its batch.
 FAIL_FAST_BATCHES: Final = 27
+
+#: A move pauses a group in its target if the group has a pause without an end. Before, that needed a strict queue.
+MOVED_GROUP_PAUSES: Final = 27
+#: A moved job whose wait times out takes the signal that one of its former queues stores. Before, it got none.
+SIGNALS_OF_MOVED_JOBS: Final = 27

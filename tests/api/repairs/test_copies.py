@@ -339,15 +339,15 @@ async def test_an_undo_names_the_unfinished_undo_of_another_purge(cluster: Clust
 
 @pytest.mark.parametrize("method", ["POST", "DELETE"])
 @pytest.mark.usefixtures("library")
-async def test_the_pause_of_a_group_is_left_out_only_after_a_deletion(cluster: Cluster, method: str) -> None:
+async def test_the_pause_of_a_group_is_copied_only_after_a_deletion(cluster: Cluster, method: str) -> None:
     await cluster.client("PUT", PATH, {"max_leased_per_group": 1})
     store(cluster, message_format.pack_message(b"1", group=b"acme"))
     assert (await cluster.client("POST", f"{PATH}/pause", {"group": "acme"})).status == 200
     await purge(cluster, method)
     left_out = str((await finish(cluster, UNDO))["left_out"])
     is_deleted = method == "DELETE"
-    assert ("pauses of groups" in left_out, "acme" in left_out) == (is_deleted, is_deleted)
-    assert len(await cluster.client.lease()) == is_deleted
+    assert ("paused here too" in left_out, "acme" in left_out) == (is_deleted, is_deleted)
+    assert await cluster.client.lease() == []
 
 
 @pytest.mark.parametrize("queue", ["jobs", "other"], ids=["undo", "move"])

@@ -224,6 +224,7 @@ class Story:
         await self._full_dead_letters()
         await self._paused_groups()
         await self._stopped_groups()
+        await self._moved_pause_and_signal()
         await self._revoked_attempts()
         await self._backups()
         await self._rescheduled()
@@ -978,6 +979,19 @@ class Story:
         options = [AppliedOption(_raw(commands.CopiedProgress(b"1")))]
         copy = name, [_part("copy")], RequestKey("started", MINUTE_MS), False, options, origins, name, True, originals
         await self._do(commands.EnqueueStartedRepair(*copy, [0]))
+
+    async def _moved_pause_and_signal(self) -> None:
+        """A paused group whose job waits, moves, and gets the signal of its former queue at its timeout."""
+        name = "default/payouts"
+        await self._do(DefineQueue(name, QueueSettings(max_leased_per_group=1)))
+        await self._do(PauseGroup(name, "ada", "pause"))
+        waiting = message_format.pack_message(b"1", group=b"ada", extension=message_format.Extension(wait_for="paid"))
+        parts = [EnqueuePart(0, 1_000, message_format.pack([waiting]))]
+        await self._do(EnqueueWithOptions(name, parts, options=[AppliedOption(_raw(Waits()))]))
+
+        await self._do(MoveMessages(name, f"{name}-moved"))
+        await self._do(SendSignal(name, "paid", b"true", 60 * MINUTE_MS))
+        await self._pass(2)
 
     async def _withdrawn_starts(self) -> None:
         """Two jobs whose starts are recorded and withdrawn. One is released, and the other is recorded again."""

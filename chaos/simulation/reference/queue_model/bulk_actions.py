@@ -6,6 +6,7 @@ The state machine implements this in `queues/features/bulk_actions.py`.
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.redrives import is_invalid_target, redrive_one
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY
+from raftq.chaos.simulation.reference.queue_model.signals import end_delay
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, size_of
 from raftq.queues import commands, replies, retries
 from raftq.queues.commands import Redrive
@@ -64,7 +65,7 @@ def _manage_one(
         return GONE if message is None else replies.LEASED
     if command.action == "make_ready":
         if message.state == "delayed":
-            queue.end_delay(message, meta.wall_ms, model.version)
+            end_delay(model, queue, message, meta.wall_ms)
     elif command.action == "delete":
         queue.remove(message, "deleted")
     elif message.awaited_name is not None:

@@ -21,6 +21,7 @@ from raftq.chaos.simulation.reference.queue_model.leases import (
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.pauses import end_pause, name_and_queues
 from raftq.chaos.simulation.reference.queue_model.redrives import step_redrive
+from raftq.chaos.simulation.reference.queue_model.signals import end_delay
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, RedriveState, Slot, size_of
 from raftq.queues import replies, retries, versions
 from raftq.queues.expiry import OVERDUE_COST, READ_BYTES_MAX
@@ -152,7 +153,7 @@ def _run_timers(model: ModelState, meta: Meta, step: _Step, turn: int | None) ->
             dead_letter(model, meta, owner, [record], "retention")
         elif isinstance(record, Message):
             step.budget -= 0 if record.awaited_name is None else WAKE_COST
-            owner.end_delay(record, record.due_ms, model.version)
+            end_delay(model, owner, record, record.due_ms)
             done.delays += 1
             step.reads_left -= size_of([record])
         elif isinstance(record, HeldDedupId):

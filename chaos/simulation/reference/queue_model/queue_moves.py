@@ -96,26 +96,42 @@ def _refusal(model: ModelState, command: MoveMessages, queues: list[Queue]) -> R
             return Refused("move_unfinished")
 
     groups = [(q, group) for q in queues for group in {*q.stops, *q.group_pauses, *(m.group for m in q.messages)}]
-    if not any(queue.awaits_failed_job(group) for queue, group in groups):
-        return None
     can_pause = all(target.settings.max_leased_per_group for target in _queues(model, command.target))
-    return None if can_pause and model.receiver(command.queue) != command.queue else Refused("conflict")
+    if any(queue.awaits_failed_job(group) for queue, group in groups):
+        return None if can_pause and model.receiver(command.queue) != command.queue else Refused("conflict")
+
+    source = next((queue for queue in queues if queue.messages), queues[0])
+    is_held = any(_is_held(model, source, message.group) for message in _next_messages(model, source))
+    return Refused("conflict") if is_held and not can_pause else None
+
+
+def _is_held(model: ModelState, queue: Queue, group: str) -> bool:
+    pause = queue.group_pauses.get(group) if queue.settings.max_leased_per_group else None
+    return model.version >= versions.MOVED_GROUP_PAUSES and pause is not None and pause.until_ms is None
+
+
+def _next_messages(model: ModelState, queue: Queue) -> list[Message]:
+    found: list[Message] = []
+    size = 0
+    count_max = queue_moves.step_messages_max(model.version)
+    for message in sorted(queue.messages, key=lambda message: message.number):
+        if message.moved_to is None and len(found) < count_max and size < queue_moves.STEP_BYTES_MAX:
+            found.append(message)
+            size += message_format.plain_size(message.data)
+    return found
 
 
 def _step(model: ModelState, meta: Meta, queue: Queue, named_target: str, target: str) -> int:
     is_quarantined = model.receiver(queue.key) != queue.key
-    moved = 0
-    size = 0
-    moved_max = queue_moves.step_messages_max(model.version)
-    for message in sorted(queue.messages, key=lambda message: message.number):
-        if message.moved_to is None and moved < moved_max and size < queue_moves.STEP_BYTES_MAX:
-            _copy(model, meta, queue, message, target)
-            message.moved_to = named_target
-            message.part = None
-            moved += 1
-            size += message_format.plain_size(message.data)
-            if not is_quarantined:
-                queue.messages.remove(message)
+    messages = _next_messages(model, queue)
+    for message in messages:
+        _copy(model, meta, queue, message, target)
+        message.moved_to = named_target
+        message.part = None
+        if not is_quarantined:
+            queue.messages.remove(message)
+
+    moved = len(messages)
     queue.counts["redriven"] += moved
     if queue.messages and all(message.moved_to for message in queue.messages):
         queue.counts["removed"] -= len(queue.messages)
@@ -127,7 +143,7 @@ def _copy(model: ModelState, meta: Meta, queue: Queue, older: Message, target_ke
     replace_key = None if older.superseded else older.replace_key
     part = EnqueuePart(older.priority, 0, message_format.pack([older.data]), replace_keys=[replace_key])
     target = model.queues[route(model, target_key, part)]
-    if queue.awaits_failed_job(older.group):
+    if queue.awaits_failed_job(older.group) or _is_held(model, queue, older.group):
         target.group_pauses[older.group] = Pause(since_ms=meta.wall_ms)
     counts = (older.failures, older.deliveries) if older.state == "delayed" else (0, 0)
     origin = message_format.DeadLetter(

@@ -6,6 +6,7 @@ The state machine implements this in `queues/features/rescheduling.py`.
 from raftq.chaos.simulation.reference.queue_model import strict_order
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY
+from raftq.chaos.simulation.reference.queue_model.signals import end_delay
 from raftq.chaos.simulation.reference.queue_state import Message, Queue
 from raftq.queues.commands import RescheduleMessage
 from raftq.queues.replies import MessageRescheduled, Refused, Reply
@@ -36,7 +37,7 @@ def reschedule_message(model: ModelState, meta: Meta, command: RescheduleMessage
 
     message.due_ms = due_ms
     if not command.delay_ms:
-        queue.end_delay(message, meta.wall_ms, model.version)
+        end_delay(model, queue, message, meta.wall_ms)
     return MessageRescheduled(due_ms)
 
 

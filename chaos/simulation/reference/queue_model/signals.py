@@ -6,9 +6,10 @@ It also copies all signals at once, and its store has no limit.
 
 from collections.abc import Callable
 
+from raftq.chaos.simulation.reference.message_history_audit import visible_history
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_state import Message, Queue
-from raftq.queues import message_format
+from raftq.queues import message_format, versions
 from raftq.queues.commands import CopySignals, DeleteSignal, SendSignal
 from raftq.queues.features.message_history import Move
 from raftq.queues.replies import Refused, SignalDeleted, SignalsCopied, SignalSent
@@ -107,3 +108,15 @@ def wake_if_signalled(model: ModelState, queue: Queue, message: Message) -> None
         message.due_ms = queue.now_ms + 1
     else:
         queue.end_delay(message, queue.now_ms, model.version)
+
+
+def end_delay(model: ModelState, queue: Queue, message: Message, ended_ms: int | None) -> None:
+    """End a delay in any way other than by a signal. A waiting message takes the signal of a former queue."""
+    name = message.awaited_name
+    if name is not None and model.version >= versions.SIGNALS_OF_MOVED_JOBS:
+        moves = [entry.origin.queue for entry in visible_history(message.history).entries if isinstance(entry, Move)]
+        values = (_stored(model.queues[key], name) for key in moves if key in model.queues)
+        if (value := next(filter(None, values), None)) is not None:
+            message.data = message_format.with_signal(message.data, value)
+
+    queue.end_delay(message, ended_ms, model.version)

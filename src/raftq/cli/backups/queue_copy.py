@@ -200,7 +200,8 @@ class QueueCopier:
             raise
 
     async def _copy_all(self, target: RestoreTarget, definition: DefinitionCopier) -> None:
-        await self._definition.pause_stopped_groups()  # unlike `definition`, it reports also for stranded messages
+        # Unlike `definition`, this copier reports also for stranded messages.
+        await self._definition.copy_group_pauses(await self._held_groups(target))
         await definition.copy_metadata()
         await self._copy_signals()
 
@@ -214,6 +215,21 @@ class QueueCopier:
         await definition.copy_subscriptions()
         await pages.finish()
         definition.report_history()
+
+    async def _held_groups(self, target: RestoreTarget) -> set[str]:
+        """Return the groups whose pauses the target has never had. An operator may have ended the others since."""
+        held = self._source.held_groups
+        if not held or not await self._is_source(target):
+            return set(held)
+        return {group for group, since_ms in held.items() if self._is_stranded and since_ms >= self._shared_until_ms}
+
+    async def _is_source(self, target: RestoreTarget) -> bool:
+        """Return whether the target is the queue of the backup, even if it was purged since."""
+        # Two clusters that one script has set up may have created a queue at the same log index.
+        may_be_foreign = target.has_identities and not target.is_own_backup and not self._is_stranded
+        if target.has_other_name or may_be_foreign:
+            return False
+        return await restore_target.created_index(self._client, target.name) == self._source.info.created_index
 
     def _pages_for(self, target: RestoreTarget) -> _Pages:
         common = self._client, target, self._source_name, self.report

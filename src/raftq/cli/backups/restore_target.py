@@ -1,13 +1,14 @@
 """Finds out what a restore must know of its target queue to enqueue no message twice, and to count what it adds."""
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from raftq.api.repairs import restore_schemas
 from raftq.api.repairs.decisions import KeptKeys
 from raftq.cli.common.output import echo
+from raftq.client.connection.api_request import ApiRequest
 from raftq.client.errors import Forbidden, Refused
 from raftq.node.exit_codes import Exit, Fatal
 
@@ -65,6 +66,15 @@ async def check_missing(
         warnings = [f"{queue} was deleted after an earlier restore. The jobs that ran meanwhile run again."]
     for warning in warnings:
         echo(warning, err=True)
+
+
+async def created_index(client: AsyncClient, queue: str) -> int | None:
+    """Return the log index at which the queue was created, or None if the node is too old to say that."""
+    request = ApiRequest("GET", f"/v1/queues/{queue}/restores", idempotent=True, may_lack_route=True)
+    try:
+        return int((await client._exchange(request, dict[str, Any]))["created_index"])
+    except Refused:
+        return None
 
 
 async def begin(

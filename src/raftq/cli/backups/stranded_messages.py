@@ -31,6 +31,7 @@ from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.offline import restore
 from raftq.queues.features.queue_export import QueueCopy
 from raftq.queues.features.signals import SignalCopy
+from raftq.queues.message_format import group_of
 from raftq.queues.views.view import View
 from raftq.storage.snapshot import SnapshotHead
 
@@ -214,7 +215,8 @@ async def _copy_all(client: AsyncClient, view: View, head: SnapshotHead, mode: S
             continue
         jobs = SharedJobs(parting.complete_until_ms)
         await jobs.check_origins(client, name, stranded_since(view, key, since_ms).messages)
-        source = stranded._replace(messages=stranded_since(view, key, newer_ms).messages)
+        held = _held_groups(view, stranded, since_ms)
+        source = stranded._replace(messages=stranded_since(view, key, newer_ms).messages, held_groups=held)
         provenance = Provenance.of(parting.content_id, head, view, key)
         older = (
             item for item in stranded_since(view, key, since_ms).messages if item.message.enqueued_at_ms < newer_ms
@@ -236,6 +238,13 @@ async def _copy_all(client: AsyncClient, view: View, head: SnapshotHead, mode: S
     for other in sorted(other_namespaces):
         echo(f"raftq: another namespace has stranded messages: repeat this with --namespace {other}", err=True)
     return result
+
+
+def _held_groups(view: View, stranded: QueueCopy, since_ms: int) -> dict[str, int]:
+    """Return those of the queue's `held_groups` that have stranded messages."""
+    messages = stranded_since(view, stranded.info.key, since_ms).messages if stranded.held_groups else ()
+    groups = {group_of(item.message.data).decode() for item in messages}
+    return {group: paused_ms for group, paused_ms in stranded.held_groups.items() if group in groups}
 
 
 def _own_messages_before(view: View, key: str, since_ms: int) -> list[int]:

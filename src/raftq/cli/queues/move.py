@@ -20,6 +20,7 @@ from raftq.cli.common.suggested_commands import suggest
 from raftq.client.errors import Forbidden, NotFound
 from raftq.client.operations.queues import dead_letters_to
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.queues import versions
 from raftq.queues.features.quarantine.quarantines import HOLDING_SUFFIX
 
 if TYPE_CHECKING:
@@ -28,9 +29,9 @@ if TYPE_CHECKING:
 
 _AGAIN = "run the same command again, which moves no message twice"
 _LEFT_OUT = (
-    "Left out: ids and enqueue times (retention starts again), leases (their messages are ready), dedup ids, pauses of "
-    "groups, and the failure counts of messages that did not wait for a retry. Counters, redrives and the results of "
-    "finished messages stay with the old queue, and a quarantined queue loses those results."
+    "Left out: ids and enqueue times (retention starts again), leases (their messages are ready), dedup ids, timed "
+    "pauses of groups, and the failure counts of messages that did not wait for a retry. Counters, redrives and the "
+    "results of finished messages stay with the old queue, and a quarantined queue loses those results."
 )
 
 
@@ -66,8 +67,8 @@ def move(queue: str, to: str, partial: bool) -> None:
     """Move all messages of a queue, such as a quarantined queue, to another queue.
 
     The messages keep their content, order, priority, delay, expiry, `then` and batch, and get new ids. Messages that
-    arrived during a quarantine are moved last. Stored signals are copied first. Dedup ids and the pauses of groups are
-    not moved.
+    arrived during a quarantine are moved last. Stored signals are copied first. A group that is paused without an end
+    is paused in the target too. Dedup ids are not moved.
 
     QUEUE must be quarantined, or have no leased messages. The token needs the scope admin on both queues, and produce
     on the target. If the command is interrupted, run it again, on any computer, and it continues.
@@ -137,10 +138,19 @@ async def _next_steps(client: AsyncClient, queue: str, to: str) -> list[str]:
     steps = [f"{to} is paused: {suggest('queues resume', to)}"] if target["paused"] else []
     if queue.endswith(HOLDING_SUFFIX):  # no program uses the name of a holding queue
         return steps
+
+    is_upgraded = (await client.cluster()).machine_version >= versions.MOVED_GROUP_PAUSES
+    if source["max_leased_per_group"] and not is_upgraded:
+        groups = suggest("queues groups", queue)
+        steps.append(f"Not all nodes are upgraded, so pauses of groups may be left out. Repeat them in {to}: {groups}")
+    elif source["max_leased_per_group"] and target["max_leased_per_group"]:
+        steps.append(f"A group that was paused without an end stays paused: {suggest('queues groups', to)}")
+
     steps.append(f"Start workers on {to}, and send the producers of {queue} there, also in `then`.")
     steps.append(f"Later steps of chains and batches that name {queue} still go there: repeat this move for them.")
     steps.append(f"If programs send signals to {queue}, switch them to {to} first, and then repeat this move.")
-    steps.append(f"Until then, a signal to {queue} wakes no moved job, and the job can time out.")
+    fate = "which gets it at its timeout if it is still stored" if is_upgraded else "and the job can time out"
+    steps.append(f"Until then, a signal to {queue} wakes no moved job, {fate}.")
     if dead := await client._dead_letter_queue_in_use(queue):
         steps.append(_redrive_step(dead, queue, to, target["partitions"] or 0))
     names = {queue, *[f"{queue}.{index}" for index in range(source["partitions"] or 0)]}

@@ -8,8 +8,8 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from typing import override
 
-from raftq.queues import keys, message_format, records
-from raftq.queues.archive.records import Cleared, Leftover, Messages
+from raftq.queues import keys, records
+from raftq.queues.archive.records import Cleared, Leftover, Messages, QueueDefinition
 from raftq.queues.features.partitions import PARTITIONED, PartitionedRecord
 from raftq.queues.features.queue_export import QueueCopy
 from raftq.queues.features.queue_options import OPTIONS_TABLE
@@ -61,11 +61,11 @@ def rebuild(
     copy = reads.copy(key, now_ms)
     assert copy is not None, key
 
-    may_have_stops = "strict_order" in copy.info.options and copy.info.dead_lettered + copy.info.discarded > 0
-    if may_have_stops and not is_complete:
-        copy = copy._replace(stopped_groups=copy.stopped_groups | _groups_with_messages(reads, key, now_ms))
-    elif may_have_stops and events[0].kind == "purged":
-        copy = copy._replace(possibly_stopped_groups=_groups_with_messages(reads, key, now_ms))
+    is_purge = events[0].kind == "purged"
+    if is_purge or not is_complete:
+        can_pause = copy.info.settings.max_leased_per_group is not None
+        groups = reads.groups_with_messages(key) if can_pause else frozenset()
+        copy = _with_missing_pauses(copy, definition, groups, is_complete=is_complete)
 
     return copy._replace(
         metadata=definition.metadata,
@@ -76,10 +76,21 @@ def rebuild(
     )
 
 
-def _groups_with_messages(view: View, key: str, now_ms: int) -> frozenset[str]:
-    copy = view.copy(key, now_ms)
-    assert copy is not None, key
-    return frozenset(message_format.group_of(item.message.data).decode() for item in copy.messages) - {""}
+def _with_missing_pauses(
+    copy: QueueCopy, definition: QueueDefinition, groups: frozenset[str], *, is_complete: bool
+) -> QueueCopy:
+    """Add what is known of the stops and pauses that the remains lack. `groups` are those with messages there."""
+    held = groups if definition.held_groups is None else frozenset(definition.held_groups)
+    may_have_stops = "strict_order" in copy.info.options and copy.info.dead_lettered + copy.info.discarded > 0
+    stopped = groups if may_have_stops else frozenset()
+
+    if is_complete:
+        held_groups = dict.fromkeys(held & groups, 0)
+        return copy._replace(held_groups=held_groups, possibly_stopped_groups=stopped, purged_groups=groups)
+
+    # The gap may hide all messages of a group, which a later pass returns.
+    held_groups = dict.fromkeys(held, 0) | dict(copy.held_groups)
+    return copy._replace(held_groups=held_groups, stopped_groups=copy.stopped_groups | stopped)
 
 
 class _UnindexedReads(View):

@@ -8,6 +8,7 @@ log entry is complete. A bug here makes a gap in the archive, and does not stop 
 """
 
 from collections.abc import Collection, Iterable, Sequence
+from itertools import islice
 from typing import Final, Protocol, override
 
 import structlog
@@ -43,6 +44,7 @@ from raftq.queues.features.batches.purged_steps import PURGED_STEPS
 from raftq.queues.features.batches.sent_steps import SENT
 from raftq.queues.features.external_ids import NAMED_JOB
 from raftq.queues.features.groups.fair_schedule import FAIR_SCHEDULE
+from raftq.queues.features.groups.group_pauses import paused_groups
 from raftq.queues.features.groups.stops import STOP, STOPPED_GROUP
 from raftq.queues.features.groups.tables import GROUP_PAUSE, RATE_WINDOW
 from raftq.queues.features.message_history import FINISHED_HISTORY, HISTORY, MOVED, MessageHistory
@@ -98,6 +100,8 @@ _ENTRY_BYTES_MAX: Final = 64 << 20
 #: How far timers may fall behind while the cleanup of a purge is slowed down.
 _TIMER_DELAY_MS: Final = 100
 _CACHED_MAX: Final = 10_000
+#: A purge reads at most this many pauses of groups, in all partitions together.
+PAUSES_MAX = 5_000
 #: About what the record of a signal adds to its name and value.
 _SIGNAL_OVERHEAD_BYTES: Final = 64
 
@@ -427,7 +431,17 @@ class Recorder(Feature):
             records.encode(state.cluster),
             SignalReads(state).has_signals(key),
             inherited_retention_ms=state.retentions.inherited_ms(key),
+            held_groups=self._held_groups(key),
         )
+
+    def _held_groups(self, key: str) -> list[str] | None:
+        """A purge leaves the pauses in the queue, where a later deletion would take them away from its undo."""
+        whole = self._state.partitioned.get(key)
+        queues = filter(None, map(self._state.queues.peek, [key] if whole is None else whole.queues))
+        pauses = list(islice((item for queue in queues for item in paused_groups(self._state, queue)), PAUSES_MAX + 1))
+        if len(pauses) > PAUSES_MAX:
+            return None
+        return sorted({group for group, pause in pauses if pause.until_ms is None})
 
     @override
     def before_clear(self, queue: QueueRecord) -> None:

@@ -94,6 +94,8 @@ class QueueDefinition(msgspec.Struct):
     omits_signals: bool = False
     #: The retention that an implicit dead-letter queue had from its source.
     inherited_retention_ms: int | None = None
+    #: The groups that were paused without an end, or None if the queue had too many pauses to list them.
+    held_groups: list[str] | None = []
 
 
 class Cleared(Record, array_like=True, gc=False):

@@ -120,6 +120,10 @@ class QueueCopy(NamedTuple):
     stopped_groups: frozenset[str] = frozenset()
     #: Only for the remains of a purge, which have no stops: the groups that may have stopped.
     possibly_stopped_groups: frozenset[str] = frozenset()
+    #: The groups that have messages and a pause without an end, each with the wall time at which that pause began.
+    held_groups: Mapping[str, int] = {}
+    #: Only for the complete remains of a purge, whose pauses have stayed in the queue: the groups that have messages.
+    purged_groups: frozenset[str] | None = None
 
 
 class CopyReads(Reads):
@@ -141,6 +145,7 @@ class CopyReads(Reads):
         outcomes = (decode_outcome(value) for queue in queues for _, value in self._records(OUTCOME, queue.number))
         redrives = [decode_redrive(value) for queue in queues for _, value in self._records(REDRIVE, queue.number)]
         pauses = [item for queue in queues for item in paused_groups(state, queue)]
+        held = {group: pause.since_ms for group, pause in pauses if pause.until_ms is None}
         return QueueCopy(
             info,
             state.component(QueueMetadata).get(key),
@@ -159,7 +164,13 @@ class CopyReads(Reads):
             ),
             inherited_retention_ms=state.retentions.inherited_ms(key),
             stopped_groups=frozenset(group for queue in queues for group in groups_awaiting_failed_jobs(state, queue)),
+            held_groups={group: held[group] for group in self.groups_with_messages(key) & held.keys()} if held else {},
         )
+
+    def groups_with_messages(self, key: str) -> frozenset[str]:
+        """Return the groups that have messages in any state. This reads all messages."""
+        messages = (message for queue in self._queue_records(key) for message in self._all_messages(queue))
+        return frozenset(message_format.group_of(message.data).decode() for message in messages) - {""}
 
     def _copies(
         self, queue: QueueRecord, partition: int | None, dedup_ids: Mapping[int, _HeldId], now_ms: int

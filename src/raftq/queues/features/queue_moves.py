@@ -10,6 +10,8 @@ messages, and the last step clears the queue as a purge does, which reads no ind
 the queue is not cleared. From any other queue, each message is removed when it is moved.
 
 A group that waits for a failed job (see `strict_order`) leaves only a quarantined queue, and is paused in the target.
+Any other group with a pause without an end is paused there too. If the target cannot pause a group, the step that would
+move a message of that group is refused, because no index leads from a group to its delayed messages.
 
 Owns the table MOVE. Invariant: a queue with a record in MOVE is quarantined, because it still stores moved messages.
 """
@@ -158,7 +160,7 @@ def move(state: State, meta: Meta, command: MoveMessages) -> tuple[MessagesMoved
     queues = [queue for queue in found if queue is not None]
     if not queues:
         return unknown_queue(command.queue), []
-    if (refusal := _validate(state, command, queues)) is not None:
+    if (refusal := _validate(state, meta, command, queues)) is not None:
         return refusal, []
     signals = MovedSignals(state, queues, command.target) if state.cluster.version >= versions.SIGNAL_COPIES else None
     skips_refused = isinstance(command, MoveSkippingSignals)
@@ -189,7 +191,7 @@ def move(state: State, meta: Meta, command: MoveMessages) -> tuple[MessagesMoved
     return reply, effects
 
 
-def _validate(state: State, command: MoveMessages, queues: list[QueueRecord]) -> Refused | None:
+def _validate(state: State, meta: Meta, command: MoveMessages, queues: list[QueueRecord]) -> Refused | None:
     if state.whole_queue_key(command.target) == state.whole_queue_key(command.queue):
         return Refused("invalid", "to: must be another queue")
     if not _is_quarantined(state, command.queue) and any(queue.leased for queue in queues):
@@ -200,7 +202,7 @@ def _validate(state: State, command: MoveMessages, queues: list[QueueRecord]) ->
             continue
         if exists(state, record.target) and not _is_quarantined(state, record.target):
             return Refused("move_unfinished", f"a move to {_name(record.target)} has begun: continue with that target")
-    return _check_order(state, command, queues)
+    return _check_order(state, command, queues) or _check_pauses(state, meta, command, queues)
 
 
 def _check_order(state: State, command: MoveMessages, queues: list[QueueRecord]) -> Refused | None:
@@ -226,6 +228,30 @@ def _check_order(state: State, command: MoveMessages, queues: list[QueueRecord])
     if target is not None and target.settings.max_leased_per_group is None:
         return Refused("conflict", f"{cause}, and {_name(command.target)} cannot pause a group: move to a new queue")
     return None
+
+
+def _check_pauses(state: State, meta: Meta, command: MoveMessages, queues: list[QueueRecord]) -> Refused | None:
+    """Return a refusal if the target would run a message of this step, although its group is paused."""
+    target = state.queues.peek(state.first_queue_key(command.target))
+    can_pause = target is None or target.settings.max_leased_per_group is not None
+    if can_pause or state.cluster.version < versions.MOVED_GROUP_PAUSES:
+        return None
+
+    queue = next((queue for queue in queues if has_work(state, queue)), None)
+    if queue is None or not any(group_pauses.paused_groups(state, queue)):
+        return None
+
+    for copy in _read_next(state, meta, queue, find(state, queue) or MoveRecord(command.target)):
+        group = message_format.group_of(copy.message.data)
+        if group_pauses.is_held(state, queue, group):
+            return cannot_pause(command, group.decode())
+    return None
+
+
+def cannot_pause(command: MoveMessages, group: str) -> Refused:
+    target = _name(command.target)
+    cause = f"the group {group} of {_name(command.queue)} is paused, and {target} cannot pause a group"
+    return Refused("conflict", f"{cause}: give {target} max_leased_per_group, resume the group, or move to a new queue")
 
 
 def _create_target(state: State, meta: Meta, command: MoveMessages, queue: QueueRecord) -> Refused | None:
@@ -321,6 +347,25 @@ def store_copy(
         state.hooks.flush()
 
 
+def _read_next(state: State, meta: Meta, queue: QueueRecord, record: MoveRecord) -> list[MessageCopy]:
+    """Return the messages of the next step, and advance the record's cursor past them."""
+    copies: list[MessageCopy] = []
+    stored = CopyReads(state).stored_messages(queue, record.next_number, meta.wall_ms)
+    size = 0
+    count_max = step_messages_max(state.cluster.version)
+    for count, (position, copy) in enumerate(stored):
+        if count >= count_max or size >= STEP_BYTES_MAX:
+            return copies
+        record.next_number = position[2] + 1
+        if copy is None:
+            record.unreadable = [*record.unreadable, position][:UNREADABLE_MAX]
+        else:
+            copies.append(copy)
+            size += message_format.plain_size(copy.message.data)
+    record.is_finished = True
+    return copies
+
+
 class _Step:
     """Moves the next messages of one queue or partition."""
 
@@ -338,7 +383,7 @@ class _Step:
         state = self._state
         queue = self._queue
         record = find(state, queue) or MoveRecord(named_target)
-        copies = self._read(record)
+        copies = _read_next(state, self._meta, queue, record)
         for copy in copies:
             self._move(copy)
         reply.moved = len(copies)
@@ -356,24 +401,6 @@ class _Step:
             state.txn.put(keys.queue_prefix(MOVE, queue.number), records.encode(record))
         return [effect for target, ready in self._receivers.values() for effect in ready_effects(state, target, ready)]
 
-    def _read(self, record: MoveRecord) -> list[MessageCopy]:
-        """Return the messages of this step, and advance the record's cursor past them."""
-        copies: list[MessageCopy] = []
-        stored = CopyReads(self._state).stored_messages(self._queue, record.next_number, self._meta.wall_ms)
-        size = 0
-        count_max = step_messages_max(self._state.cluster.version)
-        for count, (position, copy) in enumerate(stored):
-            if count >= count_max or size >= STEP_BYTES_MAX:
-                return copies
-            record.next_number = position[2] + 1
-            if copy is None:
-                record.unreadable = [*record.unreadable, position][:UNREADABLE_MAX]
-            else:
-                copies.append(copy)
-                size += message_format.plain_size(copy.message.data)
-        record.is_finished = True
-        return copies
-
     def _move(self, copy: MessageCopy) -> None:
         state = self._state
         meta = self._meta
@@ -384,7 +411,9 @@ class _Step:
         self._receivers.setdefault(target.key, (target, target.leasable))
 
         group = message_format.group_of(copy.message.data)
-        if strict_order.awaits_failed_job(state, self._queue, group):
+        moves_pauses = state.cluster.version >= versions.MOVED_GROUP_PAUSES
+        is_held = moves_pauses and group_pauses.is_held(state, self._queue, group)
+        if is_held or strict_order.awaits_failed_job(state, self._queue, group):
             group_pauses.pause_until_resumed(state, meta, target, group)
         store_copy(state, meta, target, part, copy, moved)
 

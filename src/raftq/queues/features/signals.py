@@ -7,12 +7,16 @@ and no attribute can forge one. A waiting message has a block of its own.
 A queue stores each signal for `keep_ms`, so a signal may arrive before its message. The first signal of a name wins.
 A namespace whose store is full forgets the oldest signals that have reached a message.
 
+A signal wakes only the messages of its own queue. A message that was moved takes the signal of a former queue when its
+delay ends, so a sender that still uses the old name causes no timeout.
+
 Owns the tables that are declared below. Invariants: each record in WAITER belongs to a waiting message
 in its initial delay. If a signal has reached that message, it is in WAKING, and any end of the delay applies it. That
 signal is the first in WAKING with the name and with an end above the message's sequence number.
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Final, Literal, NamedTuple, override
 
@@ -29,6 +33,7 @@ from raftq.queues.command_base import (
     too_many_queues,
 )
 from raftq.queues.expiry import CLEANUP_HANDLERS, GLOBAL_TIMER_HANDLERS, QUEUE_TIMER_HANDLERS, TIMER_LOOKUPS, ExpiryStep
+from raftq.queues.features.message_history import MessageHistory, Move
 from raftq.queues.features.message_options import OPTION_WEIGHTS, MessageOption
 from raftq.queues.features.partitions import Partitions
 from raftq.queues.features.results import queues_in
@@ -402,7 +407,25 @@ class Signals(Feature):
     def on_delay_end(self, queue: QueueRecord, message_range: MessageRange) -> None:
         position, name = self._forgotten
         if position == (queue.number, message_range.priority, message_range.first):
-            self._write_outcome(queue, message_range, self.pending_value(queue, name, message_range.first) or TIMED_OUT)
+            value = self.pending_value(queue, name, message_range.first) or self._value_left_behind(position, name)
+            self._write_outcome(queue, message_range, value or TIMED_OUT)
+
+    def _value_left_behind(self, position: MessagePosition, name: str) -> bytes | None:
+        """Return the value that the earliest of the message's former queues stores for the name.
+
+        That signal is not marked as delivered, since a full store must keep it for the other jobs that were moved.
+        """
+        state = self._state
+        if state.cluster.version < versions.SIGNALS_OF_MOVED_JOBS:
+            return None
+
+        history = state.component(MessageHistory).find(position)
+        for entry in () if history is None else history.entries:
+            former = state.queues.peek(entry.origin.queue) if isinstance(entry, Move) else None
+            with suppress(msgspec.DecodeError):  # a corrupt record of a quarantined queue must not stop this one too
+                if former is not None and (signal := self.stored(former, name)) is not None:
+                    return signal.value
+        return None
 
     @override
     def on_drop(

@@ -159,6 +159,15 @@ def paused_groups(state: State, queue: QueueRecord, after: str | None = None) ->
             yield tables.group_of(key).decode(), decode_group_pause(value).pause
 
 
+def is_held(state: State, queue: QueueRecord, group: bytes) -> bool:
+    """Return whether the group has a pause without an end. Such a pause goes with its messages into another queue."""
+    if not group or queue.settings.max_leased_per_group is None:
+        return False
+
+    pause = _read(state, tables.group_pause_key(queue.ids_number, group))
+    return pause is not None and pause.until_ms is None
+
+
 def stopped_groups(state: State, queue: QueueRecord, after: str | None = None) -> Iterator[tuple[str, Stop]]:
     """Like `paused_groups`, for the groups that have stopped at a failure."""
     if queue.settings.max_leased_per_group is not None:
@@ -178,14 +187,14 @@ def stop_or_pause(state: State, queue: QueueRecord, group: bytes) -> Pause | Non
 
 
 class GroupPauseReads(Reads):
-    """Queries about the paused groups of an unpartitioned queue, or of one partition."""
+    """Queries about paused groups."""
 
     __slots__ = ()
 
     def paused_groups(self, key: str, limit: int, after: str | None = None) -> dict[str, Pause]:
         """Return the pauses of up to `limit` groups after the group `after`, short keys first.
 
-        A stopped group has a `Stop`, even if it is also paused.
+        `key` is an unpartitioned queue, or one partition. A stopped group has a `Stop`, even if it is also paused.
         """
         queue = self._state.queues.peek(key)
         if queue is None:
@@ -194,3 +203,18 @@ class GroupPauseReads(Reads):
         pauses = dict(islice(paused_groups(self._state, queue, after), limit))
         pauses.update(islice(stopped_groups(self._state, queue, after), limit))
         return {group: pauses[group] for group in sorted(pauses, key=sort_key)[:limit]}
+
+    def held_groups(self, key: str) -> set[str]:
+        """Return the groups that are paused without an end, in any partition. This reads each pause."""
+        pauses = (item for queue in self._queue_records(key) for item in paused_groups(self._state, queue))
+        return {group for group, pause in pauses if pause.until_ms is None}
+
+    def held_group_with_ready(self, key: str, pauses_max: int) -> str | None:
+        """Return one of the `held_groups` that has ready messages, if the first `pauses_max` pauses include one."""
+        limits = self._state.component(GroupLimits)
+        pauses = ((queue, *item) for queue in self._queue_records(key) for item in paused_groups(self._state, queue))
+
+        for queue, group, pause in islice(pauses, pauses_max):
+            if pause.until_ms is None and limits.count_ready(queue, group):
+                return group
+        return None
