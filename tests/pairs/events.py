@@ -51,6 +51,18 @@ def fail_and_ask_why(scenario: Scenario, queue: str) -> None:
         assert report["causes"] or counted >= nacked, f"{nacked} attempts have failed, and the report is {report}"
 
 
+def hold_group(scenario: Scenario, queue: str) -> None:
+    scenario.admin.pause(queue, group=scenario.options(0)["group"])
+
+
+def resume_held_group(scenario: Scenario, queue: str) -> None:
+    """The pause has come through the event."""
+    group = scenario.options(0)["group"]
+    paused = {each.group for each in scenario.root.groups(queue) if each.pause}
+    assert paused == {group}, f"the paused groups are {paused}"
+    scenario.admin.resume(queue, group=group)
+
+
 def reject(scenario: Scenario, queue: str) -> None:
     if scenario.settings.get("strict_order") and "group" in scenario.options(0):
         _reject_until_stopped(scenario)
@@ -494,6 +506,7 @@ FAILURE = {
     "retry": Steps(second=fail_and_ask_why),
     "pause": Steps(second=lambda scenario, _: scenario.work("pause")),
     "pause of a group": Steps(second=lambda scenario, _: scenario.work("pause group")),
+    "held group": Steps(hold_group, resume_held_group),
     "release with a reason": Steps(second=interrupt_and_release),
     "stalled thread": Steps(second=stall_under_a_lock),
     "lease compared with holds": Steps(second=compare_holds_with_lease),

@@ -87,6 +87,12 @@ INEXPRESSIBLE = [
     # A strict group has no delayed messages, and only its dead letters can be edited.
     "queue=strict, group=two, meanwhile=failed batch|rescheduled job",
     f"queue=strict, group=two, event=edit in place, failure={'|'.join(name for name in FAILURE if 'dead' not in name)}",
+    # Only a queue with a limit can pause a group, and a strict one treats that as a stop. No worker can empty it.
+    f"failure=held group, queue={'|'.join(name for name in QUEUE if not name.startswith('ordered'))}",
+    "failure=held group, group=none",
+    "failure=held group, handler=Recorder",
+    "failure=held group, event=ack + replay",
+    "failure=held group, meanwhile=*",
     # No worker can empty a stopped group.
     "queue=strict, group=two, failure=event hits dead letters, meanwhile=worker",
     # Only the tasks and handlers of a `Worker` declare settings, and with a lock, each of their calls has a group.
