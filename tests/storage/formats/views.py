@@ -82,10 +82,10 @@ def of_view(view: View) -> dict[str, Any]:
     batches = view.batches(None, limit=1000)[0]
     if batches:  # since machine version 10
         found["batches"] = [(one, view.batch_results(one.number, 0, 1000)) for one in batches]
-    if failures := [failure for one in batches if (failure := view.batch_failure(one.key))]:  # since version 27
-        found["batch failures"] = failures
         found["options"] = {key: dict(view.options(key)) for key in queues}
         found["stories"] = {key: _stories(view, info) for key, info in queues.items()}
+    if failures := [failure for one in batches if (failure := view.batch_failure(one.key))]:  # since version 27
+        found["batch failures"] = failures
     sent = {key: _sent_steps(view, info) for key, info in queues.items()}
     if any(sent.values()):  # since machine version 24
         found["sent_steps"] = sent
