@@ -58,7 +58,8 @@ def hold_group(scenario: Scenario, queue: str) -> None:
 def resume_held_group(scenario: Scenario, queue: str) -> None:
     """The pause has come through the event."""
     group = scenario.options(0)["group"]
-    paused = {each.group for each in scenario.root.groups(queue) if each.pause}
+    partitions = [f"{queue}.{index}" for index in range(scenario.settings["partitions"] or 0)] or [queue]
+    paused = {each.group for partition in partitions for each in scenario.root.groups(partition) if each.pause}
     assert paused == {group}, f"the paused groups are {paused}"
     scenario.admin.resume(queue, group=group)
 

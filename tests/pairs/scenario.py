@@ -27,7 +27,7 @@ from raftq.node.local.polling import wait_until
 from raftq.outbox.schema import TABLE
 from raftq.testing import Recorder
 from tests.pairs import celery_tasks, services, sqs_consumer, take_consumer
-from tests.pairs.events import EVENT, FAILURE, LATE, MEANWHILE, nothing, raise_limit
+from tests.pairs.events import EVENT, FAILURE, LATE, MEANWHILE, raise_limit
 from tests.pairs.program import ACCESS, NEVER_SECONDS, PAYMENT_NOTES, PROGRAM_VARIABLE, SECRET, Program
 from tests.pairs.sending import SEND, json_text
 from tests.pairs.services import WAIT_SECONDS, Services
@@ -131,7 +131,7 @@ class Scenario(Program):
         if has_early_signal:
             self.receiver.signal(self.queue, "early", SECRET)
         for step in failure.first, event.first, meanwhile.first, event.second, meanwhile.second, failure.second:
-            step(self, self.queue if failure.first is nothing else self.dead)
+            step(self, self.dead if self.rows["failure"] == "event hits dead letters" else self.queue)
         if has_early_signal:
             kept = [item.value for item in self.receiver.signals(self.queue, prefix="early")]
             assert kept == [SECRET], "the event has lost a stored signal"

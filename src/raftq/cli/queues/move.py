@@ -141,10 +141,10 @@ async def _next_steps(client: AsyncClient, queue: str, to: str) -> list[str]:
 
     is_upgraded = (await client.cluster()).machine_version >= versions.MOVED_GROUP_PAUSES
     if source["max_leased_per_group"] and not is_upgraded:
-        groups = suggest("queues groups", queue)
+        groups = suggest("queues groups", f"{queue}.0" if source["partitions"] else queue)
         steps.append(f"Not all nodes are upgraded, so pauses of groups may be left out. Repeat them in {to}: {groups}")
     elif source["max_leased_per_group"] and target["max_leased_per_group"]:
-        steps.append(f"A group that was paused without an end stays paused: {suggest('queues groups', to)}")
+        steps.append(f"A group that was paused without an end stays paused: {suggest('why', to)}")
 
     steps.append(f"Start workers on {to}, and send the producers of {queue} there, also in `then`.")
     steps.append(f"Later steps of chains and batches that name {queue} still go there: repeat this move for them.")
