@@ -100,7 +100,6 @@ class BatchPart:
 
         Return `self` if the batch still waits for the moved message, or None if the job or its batch has finished.
         """
-        self.named_part.is_dead_letter = not is_redrive
         if is_redrive:
             self.failure = None
         is_counted = self.named_part.batch.counts_dead_letters()
@@ -110,6 +109,8 @@ class BatchPart:
         )
         if not is_redrive and (is_counted or stops):
             self.complete("lost")
+        if not self.outcome:
+            self.named_part.is_dead_letter = not is_redrive
         return None if self.outcome or self.batch.final_state else self
 
 
@@ -196,7 +197,7 @@ class Batch:
 
     def blocked_parts(self) -> list[BatchPart]:
         """Return the parts that count as dead letters because this chain step is one."""
-        is_dead = self.counts_for_later_parts and self.parts[0].named_part.is_dead_letter
+        is_dead = self.counts_for_later_parts and any(part.named_part.is_dead_letter for part in self.open_parts())
         return [step.part for step in _flatten(self.then) if step.part is not None] if is_dead else []
 
     def counts(self) -> tuple[int, int, int]:
