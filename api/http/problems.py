@@ -160,7 +160,7 @@ def from_refusal(reason: str, detail: str, queue: str) -> Problem:
         case "unknown_subscription":
             return unknown_subscription(detail.partition(" ")[0])
         case "unknown_message":
-            return unknown_message()
+            return message_not_in_queue()
         case "unknown_token":
             return unknown_token()
         case "unknown_redrive":
@@ -250,6 +250,15 @@ def quarantined(owner: str) -> Problem:
 def _kind_and_name(owner: str) -> tuple[str, str]:
     kind, _, key = owner.partition(" ")
     return kind, key.rpartition("/")[2]
+
+
+def message_not_in_queue() -> Problem:
+    """Return the 404 Problem for the change of a message. A stored outcome makes no difference to it."""
+    detail = (
+        "No message in the queue has this id: it has finished or was deleted, never existed, or has a new id as a dead "
+        "letter or after an edit, a move or a redrive. A purge, or a new queue of that name, makes older ids invalid."
+    )
+    return Problem("unknown-message", detail)
 
 
 def unknown_message(advice: str = "") -> Problem:

@@ -52,7 +52,7 @@ async def delete_message(ctx: RequestContext) -> Response:
     queue = ctx.queue
     parsed = identifiers.parse_message_id(ctx.parameters[1])
     if parsed is None:
-        raise problems.unknown_message()
+        raise problems.message_not_in_queue()
     await propose(ctx, commands.DeleteMessage(queue, *parsed), replies.MessageDeleted, queue)
     ctx.activity = activity_for_ids([ctx.parameters[1]])
     return Response(status=204, content_type="")

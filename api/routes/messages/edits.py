@@ -55,7 +55,7 @@ async def edit(ctx: RequestContext) -> Response:
         if not payload.reorder:
             _check_order(ctx.node.replica.stale(), key, original)
     elif request is None:
-        raise problems.unknown_message()
+        raise problems.message_not_in_queue()
     reply, _ = await propose(ctx, command, replies.MessageEdited, key)
     ctx.activity = activity_for_ids([ctx.parameters[1]] if command.content else [])
     new_id = identifiers.message_id(reply.queue_number, reply.priority, reply.number)
