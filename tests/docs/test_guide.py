@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 PROGRAMS = [program for page in PROGRAM_PAGES for program in programs_of(page)]
 #: Heading of a program that is a test file -> the number of its tests.
-TEST_FILES = {"Test tasks": 5, "Test with a real node": 2}
+TEST_FILES = {"Test tasks": 6, "Test with a real node": 2}
 
 
 def run(folder: Path, *arguments: str | Path) -> subprocess.CompletedProcess[str]:

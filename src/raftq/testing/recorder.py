@@ -77,7 +77,10 @@ class Recorder:
 
     Args:
         run: After each `enqueue` of a task or a handler, run this worker's jobs that are due, as `work` does. The error
-            of a job propagates from that `enqueue`. Retries and delayed jobs wait for a call of `work`.
+            of a job propagates from that `enqueue`. Retries and delayed jobs wait for a call of `work`, and so do
+            the jobs behind a retry in an ordered group.
+        seconds: With `run`, also run the delayed jobs that are due within this time of the `enqueue`, or with None all
+            of them. The simulated time passes only as far as the last job that runs.
 
     Example::
 
@@ -89,11 +92,14 @@ class Recorder:
 
     running: Recorder | None = None
 
-    def __init__(self, *, run: Worker | None = None) -> None:
+    def __init__(self, *, run: Worker | None = None, seconds: float | None = 0) -> None:
         from raftq.node.dry_run import DryRun  # slow to import, and users of `Server` do not need it
 
         if run is not None and not isinstance(run, Worker):
             raise TypeError(f"run takes the Worker whose jobs run, not {run!r}")
+        if run is None and seconds != 0:
+            raise TypeError("seconds needs run: write Recorder(run=worker, seconds=...), or pass seconds to work()")
+        check_seconds(seconds=seconds)
 
         #: All recorded messages, in the order in which they were sent.
         self.messages: list[RecordedMessage] = []
@@ -111,6 +117,8 @@ class Recorder:
         self._routes = SimulatedRoutes(self._jobs, lambda: self.messages)
         self._breakers = CircuitBreakers(lambda: self._jobs.now_seconds)
         self._eager_run = threading.Lock()
+        #: Whether the test has sent more than reads since the last eager run. A read must not let time pass.
+        self._has_written = False
         self._patches: tuple[Any, ...] = (
             patch.object(AiohttpTransport, "send", self._respond),
             patch.object(AiohttpTransport, "_opened", _refuse_connection),
@@ -119,7 +127,7 @@ class Recorder:
             patch.object(RecordedLease, "refuse", self._jobs.unsimulated.refuse),
             patch.object(RecordedLease, "find_signal", self._signal_of),
             patch.object(Recorder, "running", self),
-            *eager_patches(None if run is None else partial(self._work_eagerly, run)),
+            *eager_patches(None if run is None else partial(self._work_eagerly, run, seconds)),
         )
 
     def calls(self, task: TaskFunction[..., Any]) -> list[RecordedCall]:
@@ -170,6 +178,7 @@ class Recorder:
         if is_rolled_back is not None:
             self._jobs.rollback_checks[recorded.id] = is_rolled_back
         self.messages.append(recorded)
+        self._note_write()
         self._check("POST", f"/v1/queues/{queue}/messages", encode({"messages": [message]}), namespace)
 
     def work(
@@ -202,15 +211,21 @@ class Recorder:
         )
         return simulated.run(seconds)
 
-    def _work_eagerly(self, worker: Worker) -> Awaitable[None]:
+    def _note_write(self) -> None:
+        if not self._jobs.running_workers:  # the write of a job belongs to the present run
+            self._has_written = True
+
+    def _work_eagerly(self, worker: Worker, seconds: float | None) -> Awaitable[None]:
         is_claimed = not self._jobs.running_workers and self._eager_run.acquire(blocking=False)
         if not is_claimed:  # the running worker finds the new message after its current job
             return CompletedAwaitable()
 
+        ahead_seconds = seconds if self._has_written else 0.0
+        self._has_written = False
         try:
             return SimulatedWorker(
-                worker, self._jobs, self.messages, self._breakers, follow_failures=False, interrupt=False, retry=False
-            ).run(0.0)
+                worker, self._jobs, self.messages, self._breakers, follow_failures=False, interrupt=False, is_eager=True
+            ).run(ahead_seconds)
         finally:
             self._eager_run.release()
 
@@ -228,6 +243,9 @@ class Recorder:
         namespace = exchange.headers.get("Raftq-Namespace")
         method = exchange.method
         path = "/v1/" + exchange.url.partition("/v1/")[2]
+        if method != "GET":
+            self._note_write()
+
         try:
             response = await self._routes.respond(method, path, namespace)
             if response is None:

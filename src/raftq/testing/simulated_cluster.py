@@ -214,9 +214,19 @@ class SimulatedCluster:
     def leasable_seconds(self, job: Job) -> float:
         """Return when the job's delay, its pauses, and the delay of a retry in its ordered group have all ended."""
         message = job.message
-        last = self._last_leased.get(self.group_of(message)) if self.group_limit(message) == 1 else None
-        retry_seconds = 0.0 if last is None or last in self._final_states else self._jobs[last].due_seconds
+        head = self._started_head(message)
+        retry_seconds = 0.0 if head is None else head.due_seconds
         return max(job.due_seconds, self.pauses.until_seconds(*self.group_of(message)), retry_seconds)
+
+    def is_behind_retry(self, job: Job) -> bool:
+        """Return whether the job's ordered group waits for a job that has failed."""
+        head = self._started_head(job.message)
+        return head is not None and head.failures > 0
+
+    def _started_head(self, message: RecordedMessage) -> Job | None:
+        """Return the job of the message's ordered group that has been leased, and has not ended."""
+        last = self._last_leased.get(self.group_of(message)) if self.group_limit(message) == 1 else None
+        return None if last is None or last in self._final_states else self._jobs[last]
 
     def lease(self, job: Job, lease: RecordedLease) -> None:
         job.deliveries += 1
@@ -393,6 +403,11 @@ class SimulatedCluster:
 
     def next_batch_failure_seconds(self) -> float:
         return min((batch.fails_seconds for batch in self._batches.values() if not batch.is_closed), default=math.inf)
+
+    def extend_open_batches(self, seconds: float) -> None:
+        for batch in self._batches.values():
+            if not batch.is_closed:
+                batch.fails_seconds += seconds
 
     def advance_to(self, seconds: float) -> None:
         """Set the simulated time, and fail the batches that were not closed by then."""

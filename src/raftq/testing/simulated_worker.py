@@ -130,7 +130,7 @@ class SimulatedWorker:
         *,
         follow_failures: bool,
         interrupt: bool,
-        retry: bool = True,
+        is_eager: bool = False,
     ) -> None:
         self._worker = worker
         self._jobs = jobs
@@ -142,8 +142,8 @@ class SimulatedWorker:
         self._coding.is_suspended = True  # also after the recorder's block
         self._breakers = breakers
         self._follow_failures = follow_failures
-        #: If False, messages that have failed are left alone.
-        self._retry = retry
+        #: True for `Recorder(run=...)`: retries are left alone, and time passes only to reach a job.
+        self._is_eager = is_eager
         self._lease_type = _InterruptingLease if interrupt else _Lease
         #: Message id -> number of handler runs that led to this message, each caused by the previous one, during the
         #: current `Recorder.work` call. Used to detect endless loops.
@@ -208,7 +208,8 @@ class SimulatedWorker:
         job = self._jobs.pending(message)
         if job is None or self._jobs.is_rolled_back(job):
             return None
-        return job if self._retry or not job.failures else None
+        waits_for_retry = self._is_eager and (job.failures or self._jobs.is_behind_retry(job))
+        return None if waits_for_retry else job
 
     def _within_lifespans(self, runners: Sequence[LifespanRunner], steps: Steps) -> Steps:
         if not runners:
@@ -240,6 +241,7 @@ class SimulatedWorker:
 
     def _steps(self, until_seconds: float) -> Steps:
         jobs = self._jobs
+        spends_all_time = until_seconds != math.inf and not self._is_eager
         while True:
             has_worked = False
             next_due = math.inf
@@ -272,12 +274,14 @@ class SimulatedWorker:
             if has_worked or after_batches:
                 continue
             next_due = self._next_delayed_seconds(before=next_due)
-            if until_seconds != math.inf:  # otherwise the test may still want to close the batch
+            if spends_all_time:  # otherwise the test may still want to close the batch
                 next_due = min(next_due, jobs.next_batch_failure_seconds())
             if next_due == math.inf or next_due > until_seconds:
                 break
+            if self._is_eager:  # the test is within an enqueue, and so cannot close its batch
+                jobs.extend_open_batches(next_due - jobs.now_seconds)
             jobs.advance_to(next_due)
-        if until_seconds != math.inf:
+        if spends_all_time:
             jobs.advance_to(until_seconds)
 
     def _next_delayed_seconds(self, *, before: float) -> float:
