@@ -1,21 +1,24 @@
 """The route handlers that find jobs by their external id."""
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Final, Literal
 
+import msgspec
+
 from raftq.api.http import identifiers, problems
-from raftq.api.http.response_schemas import Milliseconds, ResponseStruct
+from raftq.api.http.response_schemas import MessageStatus, Milliseconds, ResponseStruct
 from raftq.api.http.responses import Response
 from raftq.api.inspection.chains.steps import queue_name
 from raftq.api.request.context import RequestContext
 from raftq.api.request.moved_jobs import may_read
-from raftq.api.request.reads import bool_parameter, requested_view
-from raftq.api.routes.messages import job_status
+from raftq.api.request.reads import bool_parameter, requested_view, require_queue
+from raftq.api.routes.messages import bulk_job_status, job_status
 from raftq.api.routes.messages.message_search import run_scan
 from raftq.queues.features.external_ids import NamedJob
 from raftq.queues.records import MessagePosition
 from raftq.queues.views.view import View
-from raftq.requests import UNKNOWN_EXTERNAL_ID
+from raftq.requests import EXTERNAL_IDS_MAX, UNKNOWN_EXTERNAL_ID
 
 #: A job can move while its lease is searched.
 _LOOKUPS_MAX: Final = 10
@@ -44,23 +47,62 @@ class ExternalIdMatches(ResponseStruct):
     jobs: list[ExternalIdMatch]
 
 
+class ExternalIdStatuses(ResponseStruct):
+    """The newest job of each external id."""
+
+    #: One item for each requested id, in the order of the request. null if the id is unknown.
+    jobs: list[MessageStatus | None]
+
+
 async def find_in_queue(ctx: RequestContext) -> Response:
     """GET /v1/queues/{queue}/jobs/external?external_id=&task=&body=&consistency=: Find the newest job with an external
     id, also as a dead letter or after it has finished. 404 does not mean that the job is done."""
     bool_parameter(ctx, "body")
     external_id = await _external_id(ctx)
 
+    if status := await _newest_status(ctx, external_id):
+        return ctx.respond(status)
+    if ctx.node.replica.stale().queue(ctx.queue) is None:  # the first enqueue creates it
+        name = identifiers.queue_name(ctx.queue)
+        raise problems.Problem("unknown-queue", f"There is no queue {name}. {UNKNOWN_EXTERNAL_ID}", queue=name)
+    raise problems.Problem("unknown-message", UNKNOWN_EXTERNAL_ID)
+
+
+async def find_many(ctx: RequestContext) -> Response:
+    """GET /v1/queues/{queue}/jobs/external/statuses?external_ids=&task=&consistency=: Read the newest job of each of up
+    to 100 external ids, without its body. null does not mean that a job is done. Beyond about 1 MiB, the last ids are
+    omitted: request them again."""
+    external_ids = _external_ids(ctx)
+    require_queue(await requested_view(ctx), ctx.queue)
+
+    statuses = await bulk_job_status.read_page(ctx, external_ids, partial(_newest_status, ctx, omit_body=True))
+    return ctx.respond(ExternalIdStatuses(statuses))
+
+
+def _external_ids(ctx: RequestContext) -> list[str]:
+    """Return the ids in the query. They are JSON, because an id may contain any separator. Raises Problem 422."""
+    try:
+        external_ids = msgspec.json.decode(ctx.query.get("external_ids", ""), type=list[str])
+    except msgspec.DecodeError:
+        external_ids = []
+
+    if not 1 <= len(external_ids) <= EXTERNAL_IDS_MAX:
+        advice = f'give a JSON array of 1 to {EXTERNAL_IDS_MAX} strings, as ["7","8"]'
+        raise problems.invalid("query.external_ids", advice)
+    return [identifiers.checked_id(f"query.external_ids[{index}]", text) for index, text in enumerate(external_ids)]
+
+
+async def _newest_status(ctx: RequestContext, external_id: str, *, omit_body: bool = False) -> MessageStatus | None:
+    """Return None if the id or the queue is unknown. Raises Problem 429."""
     for _ in range(_LOOKUPS_MAX):
         view = ctx.node.replica.stale()
-        if view.queue(ctx.queue) is None:  # the first enqueue creates it
-            name = identifiers.queue_name(ctx.queue)
-            raise problems.Problem("unknown-queue", f"There is no queue {name}. {UNKNOWN_EXTERNAL_ID}", queue=name)
         if not (found := view.named_jobs(ctx.queue, external_id, ctx.query.get("task"))):
-            raise problems.Problem("unknown-message", UNKNOWN_EXTERNAL_ID)
+            return None
 
         position = found[0].position
-        if status := await job_status.current_status(ctx, view.partition(ctx.queue, position[0]), position):
-            return ctx.respond(status)
+        key = view.partition(ctx.queue, position[0])
+        if status := await job_status.current_status(ctx, key, position, omit_body=omit_body):
+            return status
     raise problems.Problem("overloaded", "The job keeps moving. Retry.", retry_after=1)
 
 

@@ -33,6 +33,7 @@ _PUBLISHED: Final = {
     "GrantInfo": "GrantShown",
     "GrantRequest": "GrantGiven",
     "HistoryResponse": "History",
+    "JobListItem": "JobState",
     "LeaseRequest": "LeaseGiven",
     "LeaseResponse": "Leased",
     "LeasedMessage": "MessageLeased",

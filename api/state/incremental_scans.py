@@ -9,7 +9,7 @@ A scan is cancelled when its last client disconnects. A client that starts too m
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from time import monotonic, thread_time
 from typing import Any, Protocol
@@ -113,12 +113,13 @@ class Scanner:
                 self._fail(error)
                 raise NotLeader(None) from error
             finally:
-                cpu_seconds = (
-                    thread_time() - cpu_seconds
-                )  # CPU time, since on a busy machine the step may have waited for a core
-                self._was_long = cpu_seconds >= _LONG_STEP_SECONDS
-                owed = max(self._pause_until - began, 0.0) + _PAUSE_FACTOR * cpu_seconds
-                self._pause_until = monotonic() + min(owed, _PAUSE_SECONDS_MAX)
+                self._add_pause(began, thread_time() - cpu_seconds)
+
+    def _add_pause(self, began: float, cpu_seconds: float) -> None:
+        """Add the pause for a step. Its CPU time counts, since on a busy machine it may have waited for a core."""
+        self._was_long = cpu_seconds >= _LONG_STEP_SECONDS
+        owed = max(self._pause_until - began, 0.0) + _PAUSE_FACTOR * cpu_seconds
+        self._pause_until = monotonic() + min(owed, _PAUSE_SECONDS_MAX)
 
     async def map_in_steps[T, U](
         self, items: Sequence[T], read: Callable[[Sequence[T]], Iterable[U]], size: int = RECORDS_PER_STEP
@@ -143,6 +144,20 @@ class Scanner:
         while await self.step(run_step):
             pass
         return results
+
+    async def repeat_in_steps(self, read: Callable[[], Awaitable[bool]]) -> None:
+        """Await `read` until it returns False, and throttle it like `map_in_steps`.
+
+        `read` usually finishes without suspending. It runs outside the lock, so that it may take steps of its own.
+        """
+        has_more = True
+        while has_more:
+            began = await self.step(monotonic)
+            cpu_seconds = thread_time()
+            has_more = await read()
+            while has_more and monotonic() < began + _STEP_SECONDS:
+                has_more = await read()
+            self._add_pause(began, thread_time() - cpu_seconds)
 
     def _is_busy(self) -> bool:
         now = monotonic()

@@ -261,6 +261,7 @@ QUERIES = {
     "/v1/jobs": "limit=500",
     "/v1/queues/{queue}/jobs/lookup": "dedup_id=d",
     "/v1/queues/{queue}/jobs/external": "external_id=d",
+    "/v1/queues/{queue}/jobs/external/statuses": "external_ids=[" + ",".join(["%22d%22"] * 100) + "]",
     "/v1/jobs/external": "external_id=d",
     "/v1/cancellations": "wait=0.01&cursors=" + ",".join(f"q{number:05}:0" for number in range(500)),
     "/v1/queues/{queue}/groups": "limit=500",
@@ -357,7 +358,8 @@ def _path(route: Route, held: Held) -> str:
     }.items():
         path = path.replace(f"{{{name}}}", value)
     if route.pattern.endswith("{queue}/jobs"):
-        return f"{path}?ids={','.join([*held.ids, *(f'1-0-{at}' for at in range(1, 500))])}&wait=0.01"
+        ids = ",".join([*held.ids, *(f"1-0-{at}" for at in range(1, 500))])
+        return f"{path}?ids={ids}&wait=0.01{QUERIES.get(route.pattern, '')}"
     return f"{path}?{QUERIES.get(route.pattern, '')}" if route.method == "GET" else path
 
 
@@ -392,7 +394,7 @@ async def _delay_first(node: LocalNode, held: Held) -> None:
 async def _prepare(node: LocalNode, route: Route, folder: Path) -> Archive | None:
     """Name a job of the queue `jobs`, quarantine it, or purge it, if the route needs that. Return the archive."""
     replica = node.replica
-    if route.pattern.endswith("/jobs/external"):
+    if "/jobs/external" in route.pattern:
         named = pack_message(b"1", attributes=b'{"raftq_id":"d"}')
         replica.apply(Enqueue("default/jobs", [EnqueuePart(0, None, pack([named]))]))
     if route.pattern.endswith("/move") or "/quarantines" in route.pattern:
@@ -492,6 +494,14 @@ def test_no_pass_lists_many_jobs(apart: Apart, many: Tables, state: str, monkeyp
     monkeypatch.setattr(incremental_scans, "_PAUSE_FACTOR", 0)
     monkeypatch.setitem(QUERIES, "/v1/jobs", f"limit=500&status={state}")
     [route] = [one for one in HTTP_ROUTES if one.pattern == "/v1/jobs"]
+    assert _longest(apart, many, route, b"1") <= many.most
+
+
+def test_no_pass_reads_the_details_of_many_jobs(apart: Apart, many: Tables, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(incremental_scans, "_STEP_SECONDS", 0.0)
+    monkeypatch.setattr(incremental_scans, "_PAUSE_FACTOR", 0)
+    monkeypatch.setitem(QUERIES, "/v1/queues/{queue}/jobs", "&details=true")
+    [route] = [one for one in HTTP_ROUTES if one.pattern == "/v1/queues/{queue}/jobs"]
     assert _longest(apart, many, route, b"1") <= many.most
 
 

@@ -3,6 +3,7 @@
 import pytest
 
 from raftq import AsyncClient, NewMessage, NextMessage
+from raftq.node.exit_codes import Exit
 from tests.cli.archive_helpers import archived  # noqa: F401
 
 OWN = "0b9e8f0e-6d1c-4c58-9d53-0d5b4f6c1a77"
@@ -84,3 +85,13 @@ async def test_the_list_names_the_queue_to_which_a_job_has_moved(raftq):
 
     rows = [" ".join(line.split()[1:]) for line in (await raftq("messages", "show", OWN)).out.splitlines()[1:]]
     assert sorted(rows) == ["jobs shop.charge ready in other", "jobs shop.ship ready"]
+
+
+async def test_several_external_ids_are_refused_and_not_shown_as_unknown(raftq):
+    shown = await raftq("messages", "show", "jobs", await send(raftq), OWN)
+    assert (shown.code, "give an external id alone" in shown.error) == (Exit.REFUSED, True), shown
+
+
+async def test_the_deletion_of_a_finished_job_does_not_advise_result_seconds(raftq):
+    refused = await raftq("messages", "delete", "jobs", await send(raftq, is_acked=True), "--yes")
+    assert ("it has finished" in refused.error, "result_seconds" in refused.error) == (True, False), refused

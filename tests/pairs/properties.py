@@ -3,6 +3,8 @@
 import asyncio
 from typing import Any
 
+from msgspec import structs
+
 from raftq import AsyncClient, NotFound, Refused, Worker
 from raftq.client.errors import failure_text
 from raftq.testing import Recorder
@@ -157,6 +159,7 @@ def _check_names(scenario: Scenario, handled: list[int]) -> None:
     is_kept = rows["queue"] == "results" and rows["send"] != "declared schedule"
     is_undisturbed = rows["event"] == rows["failure"] == "none"
     ids = []
+    states = {}
     for n in scenario.sent:
         try:
             job = scenario.job.task.job_by_external_id(f"row {n}")
@@ -168,8 +171,24 @@ def _check_names(scenario: Scenario, handled: list[int]) -> None:
         allowed = {"acked"} if is_kept and is_undisturbed and has_run else {"acked", "dead", "unknown"}
         assert state in allowed, f"the external id of message {n} is {state}"
         assert state != "acked" or has_run, f"the external id of message {n} is done, but its job has not run"
+        if state != "unknown":
+            states[f"row {n}"] = state
 
+    scenario.await_(_check_statuses(scenario, states))
     scenario.await_(_check_gathered_results(scenario, ids[:1] + ids[-1:]))
+
+
+async def _check_statuses(scenario: Scenario, states: dict[str, str]) -> None:
+    """The lists by external id and by id agree with the single reads."""
+
+    async def any_task() -> Any: ...
+
+    async with AsyncClient(**scenario.handler_arguments) as client:
+        reader = Worker(client).task(name=scenario.job.task.name, queue=scenario.queue, result_seconds=60)(any_task)
+        statuses = await reader.astatuses(external_ids=[f"row {n}" for n in scenario.sent])
+        listed = await client.jobs(scenario.queue, [job.id for job in statuses.values()])
+    expect("statuses", {name: job.state for name, job in statuses.items()}, states)
+    expect("listed jobs", listed, [structs.replace(job, attributes={}) for job in statuses.values()])
 
 
 async def _check_gathered_results(scenario: Scenario, ids: list[str]) -> None:

@@ -1,6 +1,6 @@
 """Gives `raftq.worker` access to the private members of a client. Programs do not use these functions."""
 
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from raftq.client.client import AsyncClient
@@ -53,6 +53,16 @@ async def poll_job(client: AsyncClient, poller: JobPoller | ChainPoller, wait_se
 async def job_by_external_id(client: AsyncClient, queue: str, external_id: str, task: str) -> Job:
     """Return the task's job without its body. Raises NotFound if the job is unknown."""
     return await client._job_by_external_id(queue, external_id, task)
+
+
+async def statuses(client: AsyncClient, queue: str, external_ids: Sequence[str], task: str) -> dict[str, Job]:
+    """Return the task's job for each external id that the queue knows, without its body."""
+    return await client._statuses(queue, external_ids, task)
+
+
+async def job_states(client: AsyncClient, queue: str, ids: Iterable[str], wait_seconds: float = 0.0) -> list[Job]:
+    """Like `jobs`, but only the state and the outcome of each job are set."""
+    return await client._job_states(queue, ids, wait_seconds)
 
 
 async def cancel_chain(client: AsyncClient, queue: str, message_id: str) -> str:

@@ -720,8 +720,9 @@ class Client(SyncClient[AsyncClient]):
         return self._loop.iterate(self._wrapped.watch(queue, message_id, chain=chain, poll_seconds=poll_seconds))
 
     def jobs(self, queue: str, ids: Iterable[str], *, wait_seconds: float = 0.0) -> list[Job]:
-        """Return the state or final outcome of many messages, in the order of the ids. The jobs have no bodies, and
-        have the state `unknown` where `job` would raise NotFound.
+        """Return the state or final outcome of many messages, in the order of the ids. Each equals the result of
+        `job`, but has no body and no attributes. Its state is `unknown` where `job` would raise NotFound, as for a text
+        that is no id.
 
         Args:
             ids: The ids of the messages.

@@ -1,6 +1,7 @@
 """Responds to the requests that read or change a job or a batch, from the simulated cluster of a `Recorder`."""
 
 import asyncio
+import json
 import re
 from collections.abc import Callable, Container, Sequence
 from typing import Any
@@ -48,6 +49,7 @@ class SimulatedRoutes:
             r"GET /v1/queues/([^/]+)/jobs": self._read_jobs,
             r"GET /v1/queues/([^/]+)/jobs/lookup": self._look_up_job,
             r"GET /v1/queues/([^/]+)/jobs/external": self._find_by_external_id,
+            r"GET /v1/queues/([^/]+)/jobs/external/statuses": self._read_statuses,
             r"POST /v1/queues/([^/]+)/messages/([^/]+)/cancel": self._cancel_job,
             r"GET /v1/batches/([^/]+)": self._read_batch,
             r"GET /v1/batches/([^/]+)/results": self._read_results,
@@ -153,9 +155,10 @@ class SimulatedRoutes:
 
     def _read_jobs(self, queue: Key, query: dict[str, str]) -> dict[str, Any]:
         known = self._ids(queue)
+        omitted: dict[str, Any] = {"body": None, "attributes": {}}
         return {
             "jobs": [
-                self._cluster.status(name) | {"body": None} if name in known else {"id": name, "state": "unknown"}
+                self._cluster.status(name) | omitted if name in known else {"id": name, "state": "unknown"}
                 for name in query["ids"].split(",")
             ]
         }
@@ -179,12 +182,22 @@ class SimulatedRoutes:
         return {"job": None}
 
     def _find_by_external_id(self, queue: Key, query: dict[str, str]) -> dict[str, Any]:
+        if status := self._named_status(queue, query["external_id"], query["task"], self._ids(queue)):
+            return status
+        raise Refused(404, {"title": "no such message", "detail": UNKNOWN_EXTERNAL_ID})
+
+    def _read_statuses(self, queue: Key, query: dict[str, str]) -> dict[str, Any]:
+        known = self._ids(queue)
+        statuses = (self._named_status(queue, each, query["task"], known) for each in json.loads(query["external_ids"]))
+        return {"jobs": [status and status | {"body": None} for status in statuses]}
+
+    def _named_status(self, queue: Key, external_id: str, task: str, known: Container[str]) -> dict[str, Any] | None:
         cluster = self._cluster
-        if message := cluster.external_ids.find(queue, query["external_id"], query["task"], self._ids(queue)):
+        if message := cluster.external_ids.find(queue, external_id, task, known):
             has_results = queue in cluster.result_queues or cluster.settings_of(message).get("result_seconds")
             if has_results or KEEPS_RESULT in message.attributes or cluster.pending(message) is not None:
                 return cluster.status(message.id)
-        raise Refused(404, {"title": "no such message", "detail": UNKNOWN_EXTERNAL_ID})
+        return None
 
     def reschedule(self, queue: Key, message_id: str, delay_seconds: float) -> RescheduledMessage:
         self._catch_up()

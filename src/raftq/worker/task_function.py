@@ -3,7 +3,7 @@
 import asyncio
 import inspect
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import AsyncIterable, Callable, Iterable, Mapping
 from datetime import datetime
 from functools import WRAPPER_ASSIGNMENTS, partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, ParamSpec, Protocol, TypedDict, TypeVar, Unpack
@@ -13,9 +13,9 @@ from raftq.client import internals
 from raftq.client.client import AsyncClient
 from raftq.client.encoding.kinds import KIND
 from raftq.client.errors import NotFound, is_missing
-from raftq.client.models import Attribute, BatchName, EnqueuedMessage, NextMessage, Then
+from raftq.client.models import Attribute, BatchName, EnqueuedMessage, Job, NextMessage, Then
 from raftq.client.operations.signals import SignalOutcome
-from raftq.client.validation import check_message_id
+from raftq.client.validation import check_list, check_message_id
 from raftq.requests import DedupUntil, When
 from raftq.worker.enqueuing.await_guard import guarded_method
 from raftq.worker.enqueuing.django_outbox import UnsentMessage
@@ -224,9 +224,7 @@ class TaskCaller(Generic[P, R_co]):  # noqa: UP046
     async def _find_by_external_id(
         self, external_id: str | int | UUID, wait_seconds: float, client: AsyncClient
     ) -> TaskJob[R_co]:
-        text = self._definition.with_options({}, {"external_id": external_id}).get("external_id")
-        if text is None:
-            raise TypeError("external_id must be text, an integer or a UUID, not None")
+        text = self._definition.external_id_text(external_id)
         if not wait_seconds >= 0:  # also NaN
             raise ValueError(f"wait_seconds must be at least 0, not {wait_seconds}")
 
@@ -240,10 +238,10 @@ class TaskCaller(Generic[P, R_co]):  # noqa: UP046
             await asyncio.sleep(_ARRIVAL_POLL_SECONDS)
 
     async def _newest_with_external_id(self, external_id: str, client: AsyncClient) -> TaskJob[R_co]:
-        """Ask the queue that `using` has named, or else each queue of the task. Raises NotFound."""
+        """Raises NotFound."""
         found: list[tuple[int, str, str]] = []
         errors: list[NotFound] = []
-        for queue in [self.queue] if "queue" in self._options else self._definition.handlers:
+        for queue in self._searched_queues():
             try:
                 job = await internals.job_by_external_id(client, queue, external_id, self.name)
             except NotFound as error:  # also for the queue, which the first enqueue creates
@@ -257,6 +255,55 @@ class TaskCaller(Generic[P, R_co]):  # noqa: UP046
             raise errors[0]
         _, queue, job_id = max(found)
         return bound_to(self._task, TaskJob(queue, job_id))
+
+    def statuses[K: str | int | UUID](self, *, external_ids: Iterable[K]) -> dict[K, Job]:
+        """Return `job_by_external_id(id).status()` for each of the `external_ids`, without the bodies. The task needs
+        `result_seconds`.
+
+        The keys are your own values, in your order. An unknown id is left out, which does not mean that its job is
+        done. Each request reads up to 100 ids in one queue, so the result is no snapshot.
+
+        Example::
+
+            statuses = export.statuses(external_ids=[order.id for order in page])
+        """
+        client = self._definition.client
+        client.check_blocking_call(self.name, "statuses")
+        check_list("external_ids", external_ids, "[order.id]")
+        listed = list(external_ids)  # in this thread, since a query set uses its database connection
+        return client.run_blocking(partial(self._find_statuses, listed))
+
+    @guarded_method
+    async def astatuses[K: str | int | UUID](self, *, external_ids: Iterable[K] | AsyncIterable[K]) -> dict[K, Job]:
+        """Like `statuses`, with the same `external_ids`, for async code."""
+        check_list("external_ids", external_ids, "[order.id]")
+        if isinstance(external_ids, AsyncIterable):  # like a query set, which `list` cannot read in an event loop
+            listed = [each async for each in external_ids]
+        else:
+            listed = list(external_ids)
+
+        statuses: dict[K, Job] = await self._send(partial(self._find_statuses, listed))
+        return statuses
+
+    async def _find_statuses[K](self, external_ids: list[K], client: AsyncClient) -> dict[K, Job]:
+        texts = [self._definition.external_id_text(each) for each in external_ids]
+        distinct_texts = list(dict.fromkeys(texts))
+        queues = sorted(self._searched_queues())
+        for queue in queues:
+            self._definition.require_results(queue)
+
+        # As in `job_by_external_id`, the last queue by name wins among jobs of the same millisecond.
+        newest: dict[str, Job] = {}
+        for queue in queues:
+            for text, job in (await internals.statuses(client, queue, distinct_texts, self.name)).items():
+                if text not in newest or job.enqueued_at_ms >= newest[text].enqueued_at_ms:
+                    newest[text] = job
+
+        return {key: newest[text] for key, text in zip(external_ids, texts, strict=True) if text in newest}
+
+    def _searched_queues(self) -> Iterable[str]:
+        """Return the queue that `using` has named, or else each queue of the task."""
+        return [self.queue] if "queue" in self._options else self._definition.handlers
 
     def signal(
         self, name: str, value: Any = True, *, keep_seconds: float | None = None, request_id: str | None = None

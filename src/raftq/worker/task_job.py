@@ -187,8 +187,7 @@ class TaskJob[R_co]:
 
     def _result_reader(self) -> Callable[[Any], Any]:
         definition = definition_of(self._task)
-        if definition.handlers[self.queue].result_seconds is None:
-            raise ValueError(f"{definition.name} keeps no results: write @worker.task(result_seconds=3600)")
+        definition.require_results(self.queue)
         return definition.signature.read_result
 
     def reschedule(self, *, delay_seconds: float | None = None, eta: datetime | None = None) -> None:

@@ -1,5 +1,8 @@
 """The routes that find jobs by their external id."""
 
+import json
+from urllib.parse import quote
+
 import pytest
 
 from tests.api.token_helpers import bearer
@@ -82,3 +85,33 @@ async def test_a_reader_learns_nothing_of_a_queue_that_it_may_not_read(client):
 @pytest.mark.parametrize("query", ["", "?external_id=", "?external_id=" + "x" * 300], ids=["none", "empty", "long"])
 async def test_a_bad_id_is_refused(client, path, query):
     assert (await client("GET", path + query)).status == 422
+
+
+def statuses_path(external_ids, queue="jobs"):
+    return f"/v1/queues/{queue}/jobs/external/statuses?external_ids={quote(json.dumps(external_ids))}"
+
+
+async def test_many_ids_are_read_in_the_order_of_the_request(client):
+    export = await send(client, "jobs", "export")
+    scan = await send(client, "jobs", "scan")
+    for query, newest in ("", scan), ("&task=export", export):
+        unknown, job, again = (await client("GET", statuses_path(["7,7", "7", "7"]) + query)).json["jobs"]
+        assert (unknown, job["id"], again) == (None, newest, job)
+        assert "body" not in job
+
+
+@pytest.mark.parametrize("external_ids", [[], [7], [""], ["x" * 300], ["7"] * 101, "7", [["7"]], ["\ud800"]])
+async def test_a_bad_list_is_refused(client, external_ids):
+    await send(client, "jobs", "export")
+    assert (await client("GET", statuses_path(external_ids))).status == 422
+
+
+@pytest.mark.parametrize(
+    ("grant", "status"), [("read:jobs", 200), ("consume:jobs", 200), ("produce:jobs", 403), ("read:other", 403)]
+)
+async def test_many_ids_need_the_scopes_of_one(client, grant, status):
+    await send(client, "jobs", "export")
+    headers = bearer(client, grant)
+    client.node.tokens_required = True
+    for path in statuses_path(["7"]), "/v1/queues/jobs/jobs/external?external_id=7":
+        assert (await client("GET", path, headers=headers)).status == status

@@ -16,6 +16,10 @@ OWN = ("read:orders", "cancel:orders", "produce:orders")
 BOTH = ("read:orders", "read:secret")
 
 
+def without(status: dict[str, Any], *names: str) -> dict[str, Any]:
+    return {name: value for name, value in status.items() if name not in names}
+
+
 class Job:
     """A job of `orders`. Operators and workers need no token here, and readers get one."""
 
@@ -88,7 +92,15 @@ class Job:
             *(f"/v1/queues/orders/jobs?ids={self.id}", "/v1/queues/orders/jobs/lookup?dedup_id=key"),
             *("/v1/queues/orders/jobs/external?external_id=row", "/v1/jobs/external?external_id=row"),
         ]
-        responses = {path: await self.request("GET", path) for path in paths}
+        details = f"/v1/queues/orders/jobs?ids={self.id}&details=true"
+        named = "/v1/queues/orders/jobs/external/statuses?external_ids=[%22row%22]"
+        responses = {path: await self.request("GET", path) for path in (*paths, details, named)}
+
+        single = responses[f"{message}?wait=0"]
+        if "state" in single:
+            assert responses[details]["jobs"] == [without(single, "body", "attributes")]
+        if "state" in responses["/v1/queues/orders/jobs/external?external_id=row"]:
+            assert responses[named]["jobs"] == [without(single, "body")]
         return {path: response for path, response in responses.items() if "secret" in repr(response)}
 
 

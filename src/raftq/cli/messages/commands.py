@@ -334,6 +334,8 @@ def show(queue: str, message_id: tuple[str, ...], wait: float) -> None:
     the id, the command shows one line per job.
     """
     if len(message_id) > 1:
+        if others := [text for text in message_id if not MESSAGE_ID.fullmatch(text)]:  # `unknown` would mislead
+            raise Fatal(Exit.REFUSED, f"{others[0][:60]!r} is not a message id, like 1-0-7: give an external id alone")
         _print_jobs(call_cluster(lambda client: _find_jobs(client, queue, message_id, wait)))
     elif message_id and MESSAGE_ID.fullmatch(message_id[0]):
         _show_message(queue, message_id[0], wait)
@@ -363,7 +365,7 @@ async def _queue_of(client: AsyncClient, message_id: str) -> str:
 
 async def _find_jobs(client: AsyncClient, queue: str, ids: Sequence[str], wait: float) -> list[dict[str, Any]]:
     """Return the states of these jobs as JSON. The archive has the outcomes, but no results, of older jobs."""
-    jobs = await client.jobs(queue, ids, wait_seconds=wait)
+    jobs = await client._job_states(queue, ids, wait)
     found = [_outcome_json(job) if job.has_ended else {"id": job.id, "state": job.state} for job in jobs]
     unknown = [job for job in found if job["state"] == "unknown"]
     if unknown and await archive_output.archived_queues(client):

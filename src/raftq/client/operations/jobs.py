@@ -1,16 +1,20 @@
 """The client's methods that find, follow, reschedule or cancel jobs, and list batches."""
 
+import asyncio
 import time
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
+from itertools import batched
 from typing import TYPE_CHECKING, Any, Unpack
-from urllib.parse import quote
+from urllib.parse import quote, quote_plus
+
+import msgspec
 
 from raftq.client.connection.api_request import ApiRequest
 from raftq.client.connection.request_ids import RequestOptions, request_fields
 from raftq.client.encoding.body_encoding import delay_until
-from raftq.client.errors import OutcomeUnknown, is_missing
+from raftq.client.errors import NotFound, OutcomeUnknown, Refused, is_missing
 from raftq.client.models import (
     BatchState,
     CancellationsByQueue,
@@ -26,11 +30,21 @@ from raftq.client.operations.base import BaseOperations, Consistency, message_pa
 from raftq.client.operations.job_reads import JobReads
 from raftq.client.producing.batches import wait_for_completion, wait_for_jobs
 from raftq.client.producing.watch import Watch
-from raftq.client.validation import check_eta, read_ids
-from raftq.requests import DedupUntil
+from raftq.client.validation import check_eta, check_seconds, read_ids
+from raftq.requests import EXTERNAL_IDS_MAX, DedupUntil
 
 if TYPE_CHECKING:
     from raftq.client.producing.job_poller import ChainPoller, JobPoller
+
+#: The room for external ids in a URL. Nodes and proxies accept 8 KiB, which includes the names of queue and task.
+_IDS_CHARACTERS_MAX = 6000
+#: How many jobs of a list are read at once from a node that lists no details.
+_SINGLE_READS_MAX = 8
+
+
+class _ExternalIdStatuses(msgspec.Struct):
+    #: In the order of the requested ids, with None for an unknown id. The node may omit the last ids.
+    jobs: list[Job | None]
 
 
 class JobOperations(BaseOperations):
@@ -106,6 +120,26 @@ class JobOperations(BaseOperations):
         path = queue_path(queue, "/jobs/external")
         return await self._read_in_slot(read_request(path, external_id=external_id, task=task, body="false"), Job)
 
+    async def _statuses(self, queue: str, external_ids: Sequence[str], task: str) -> dict[str, Job]:
+        """Return the task's job for each external id that the queue knows, without its body."""
+        path = queue_path(queue, "/jobs/external/statuses")
+        found: dict[str, Job] = {}
+        start = 0
+        while start < len(external_ids):
+            page = _fitting_in_url(external_ids[start : start + EXTERNAL_IDS_MAX])
+            request = read_request(path, external_ids=msgspec.json.encode(page), task=task)
+            try:
+                response = await self._read_in_slot(request._replace(may_lack_route=True), _ExternalIdStatuses)
+            except NotFound as error:
+                if is_missing(error) and error.type.endswith("/unknown-queue"):  # the first enqueue creates it
+                    return {}
+                raise _missing_route(error) from error
+
+            pairs = zip(page, response.jobs, strict=False)
+            found |= {external_id: with_checkpoints(job) for external_id, job in pairs if job is not None}
+            start += len(response.jobs)
+        return found
+
     async def _jobs_by_external_id(self, external_id: str) -> list[dict[str, Any]]:
         """Return the jobs of all queues that the token may read."""
         found = await self._read_in_slot(read_request("/v1/jobs/external", external_id=external_id), dict[str, Any])
@@ -148,8 +182,9 @@ class JobOperations(BaseOperations):
         return Watch(partial(job_poller(queue, message_id, chain=chain).poll, self._read_in_slot), poll_seconds)
 
     async def jobs(self, queue: str, ids: Iterable[str], *, wait_seconds: float = 0.0) -> list[Job]:
-        """Return the state or final outcome of many messages, in the order of the ids. The jobs have no bodies, and
-        have the state `unknown` where `job` would raise NotFound.
+        """Return the state or final outcome of many messages, in the order of the ids. Each equals the result of
+        `job`, but has no body and no attributes. Its state is `unknown` where `job` would raise NotFound, as for a text
+        that is no id.
 
         Args:
             ids: The ids of the messages.
@@ -159,8 +194,39 @@ class JobOperations(BaseOperations):
             NotFound: The queue does not exist.
         """
         ids = await read_ids(ids)
-        jobs = await wait_for_jobs(self._exchange, queue_path(queue, "/jobs"), ids, wait_seconds)
+        check_seconds(wait_seconds=wait_seconds)
+        deadline = time.monotonic() + wait_seconds
+        try:
+            jobs = await wait_for_jobs(self._exchange, queue_path(queue, "/jobs"), ids, wait_seconds, "&details=true")
+        except Refused as error:
+            if error.fields.get("field") != "query.details":
+                raise
+            jobs = await self._jobs_of_older_node(queue, ids, max(deadline - time.monotonic(), 0.0))
         return [with_checkpoints(job) for job in jobs]
+
+    async def _job_states(self, queue: str, ids: Iterable[str], wait_seconds: float = 0.0) -> list[Job]:
+        """Like `jobs`, but cheaper for the node: only the state and the outcome of each job are set."""
+        return await wait_for_jobs(self._exchange, queue_path(queue, "/jobs"), await read_ids(ids), wait_seconds)
+
+    async def _jobs_of_older_node(self, queue: str, ids: Sequence[str], wait_seconds: float) -> list[Job]:
+        """A node of 0.17.0 lists no details, so each known job is also read alone."""
+        listed = await self._job_states(queue, ids, wait_seconds)
+        jobs: list[Job] = []
+        for page in batched(listed, _SINGLE_READS_MAX, strict=False):
+            jobs += await asyncio.gather(*(self._with_details(queue, job) for job in page))
+        return jobs
+
+    async def _with_details(self, queue: str, listed: Job) -> Job:
+        if listed.state == "unknown":
+            return listed
+
+        try:
+            job = await self._read_in_slot(read_request(message_path(queue, listed.id), wait=0, body="false"), Job)
+        except NotFound as error:
+            if not is_missing(error):
+                raise
+            return listed  # the job has gone since the list was read, and its caller may need the outcome
+        return msgspec.structs.replace(job, attributes={})
 
     async def reschedule_message(
         self,
@@ -234,6 +300,22 @@ class JobOperations(BaseOperations):
         A completed batch is listed for a day, or for a longer `result_seconds`.
         """
         return await self._list("/v1/batches", "batches", BatchState, consistency, prefix=prefix)
+
+
+def _fitting_in_url(external_ids: Sequence[str]) -> Sequence[str]:
+    """Return as many of the first ids as fit into a URL as a JSON array. One always fits."""
+    while len(quote_plus(msgspec.json.encode(external_ids))) > _IDS_CHARACTERS_MAX:
+        external_ids = external_ids[: len(external_ids) * 2 // 3]
+    return external_ids
+
+
+def _missing_route(error: NotFound) -> Refused:
+    """The error is no NotFound, which a caller could take for a list without known jobs."""
+    detail = (
+        "The node cannot read many jobs by their external ids: upgrade all nodes to raftq 0.18, and call "
+        "job_by_external_id for each id until then. If they are upgraded, check the URL and any proxy."
+    )
+    return Refused(error.status, error.fields | {"detail": detail})
 
 
 def _check_key(dedup_id: object, dedup_until: object, replace_key: object) -> None:

@@ -5,13 +5,13 @@ This module also has the long polls that wait for the completion of a batch or o
 """
 
 import math
+import re
 from base64 import b64decode
 from collections.abc import AsyncIterator, Awaitable, Iterator, Mapping, Sequence
 from functools import partial
 from time import monotonic
 from types import TracebackType
 from typing import Any, Protocol
-from urllib.parse import quote
 
 from msgspec import structs
 
@@ -39,6 +39,8 @@ WAIT_SECONDS = 20.0
 PAGE_SIZE = 500
 #: Maximum number of message ids per request. Nodes refuse longer URLs.
 IDS_MAX = 150
+#: The form of a message id. A node refuses a whole list that contains any other text.
+_MESSAGE_ID = re.compile(r"(0|[1-9][0-9]{0,17})-[0-9]-(0|[1-9][0-9]{0,17})")
 
 
 class SendRequest(Protocol):
@@ -226,15 +228,21 @@ async def wait_for_completion[E: (Job, BatchState)](
             return found
 
 
-async def wait_for_jobs(exchange: SendRequest, path: str, ids: Sequence[str], wait_seconds: float) -> list[Job]:
-    """Long-poll many messages until all have completed or `wait_seconds` have passed, and return their states."""
+async def wait_for_jobs(
+    exchange: SendRequest, path: str, ids: Sequence[str | bytes], wait_seconds: float, query: str = ""
+) -> list[Job]:
+    """Long-poll many messages until all have completed or `wait_seconds` have passed, and return their states.
+
+    `query` has further parameters, each with a leading `&`.
+    """
     check_seconds(wait_seconds=wait_seconds)
     deadline = monotonic() + wait_seconds
-    found = dict[str, Job]()
-    pending = list(dict.fromkeys(ids))
+    texts = [each.decode(errors="replace") if isinstance(each, bytes) else each for each in ids]  # as from Redis
+    found = {text: Job(id=text, state="unknown") for text in texts if not _MESSAGE_ID.fullmatch(text)}
+    pending = [text for text in dict.fromkeys(texts) if text not in found]
 
     def build_request(wait_seconds: float) -> PollRequest:
-        return PollRequest(f"{path}?ids={quote(','.join(pending[:IDS_MAX]), safe=',')}&wait={wait_seconds:.3f}", None)
+        return PollRequest(f"{path}?ids={','.join(pending[:IDS_MAX])}&wait={wait_seconds:.3f}{query}", None)
 
     while pending:
         wait = min(max(deadline - monotonic(), 0.0), WAIT_SECONDS)
@@ -243,4 +251,4 @@ async def wait_for_jobs(exchange: SendRequest, path: str, ids: Sequence[str], wa
         is_over = monotonic() >= deadline
         done = {job_id for job_id, job in found.items() if is_over or job.has_ended or job.state == "unknown"}
         pending = [job_id for job_id in pending if job_id not in done]
-    return [found[job_id] for job_id in ids]
+    return [found[text] for text in texts]

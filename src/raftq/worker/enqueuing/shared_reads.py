@@ -6,12 +6,12 @@ its own errors. A call that finds no other in progress never shares, and so is n
 """
 
 import asyncio
-import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from time import monotonic
 from typing import Any, NamedTuple
 
+from raftq.client import internals
 from raftq.client.client import AsyncClient
 from raftq.client.connection.event_loop_binding import running_loop
 from raftq.client.models import Job
@@ -25,9 +25,6 @@ REQUEST_SECONDS_MAX = 2.0
 #: The first request is small, since results may be large and the network slow. Each fast request doubles the size.
 _FIRST_PAGE_CALLS = 16
 _FAST_SECONDS = REQUEST_SECONDS_MAX / 4
-
-#: A node would refuse the whole request for one malformed id.
-_MESSAGE_ID = re.compile(r"[0-9]+-[0-9]-[0-9]+")
 
 
 class _Call(NamedTuple):
@@ -49,7 +46,7 @@ class SharedReads:
 
     async def job(self, queue: str, message_id: str, wait_seconds: float) -> Job:
         """Like `AsyncClient.job`, but only the state and the outcome of the job are sure to be set."""
-        may_share = self._running > 0 and isinstance(message_id, str) and _MESSAGE_ID.fullmatch(message_id)
+        may_share = self._running > 0 and isinstance(message_id, str)
         self._running += 1
         try:
             if may_share:
@@ -102,7 +99,7 @@ class SharedReads:
     async def _read_page(self, queue: str, calls: Sequence[_Call]) -> None:
         ids = [call.message_id for call in calls]
         async with asyncio.timeout(REQUEST_SECONDS_MAX):
-            jobs = await self._with_client(lambda client: client.jobs(queue, ids))
+            jobs = await self._with_client(lambda client: internals.job_states(client, queue, ids))
 
         for call, job in zip(calls, jobs, strict=True):
             if not call.found.cancelled():

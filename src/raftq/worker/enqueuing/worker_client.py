@@ -15,6 +15,7 @@ from typing import Any, ClassVar, NamedTuple
 import msgspec
 
 from raftq.client import internals
+from raftq.client.blocking.sync_base import evaluated
 from raftq.client.client import AsyncClient
 from raftq.client.connection import environment
 from raftq.client.connection.event_loop_binding import can_await
@@ -323,7 +324,7 @@ class WorkerClient:
         **unknown: Any,
     ) -> list[Any]:
         refuse_options("results", unknown)
-        jobs = await self.with_client(lambda client: client.jobs(queue, messages, wait_seconds=wait_seconds))
+        jobs = await self.with_client(lambda client: internals.job_states(client, queue, messages, wait_seconds))
         return [_job_result(queue, read, job) for job in jobs]
 
     def _results_in_a_thread(
@@ -337,7 +338,8 @@ class WorkerClient:
     ) -> list[Any]:
         refuse_options("results", unknown)
         _refuse_in_a_loop("results", "handler.aresults(ids)", blocks_worker=self.is_in_workers_loop)
-        jobs = self.with_client_blocking(lambda client: client.jobs(queue, messages, wait_seconds=wait_seconds))
+        ids = evaluated(messages)
+        jobs = self.run_blocking(lambda client: internals.job_states(client, queue, ids, wait_seconds))
         return [_job_result(queue, read, job) for job in jobs]
 
     def chain_result(self, step: Job, kind: object, *, keeps_result: bool) -> Any:

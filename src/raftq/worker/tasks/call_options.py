@@ -77,12 +77,17 @@ def merged_options(task: str, earlier: Mapping[str, Any], changes: Mapping[str, 
     for option in given.keys() & {*PREFIXED_KEYS, "group"}:
         given[option] = _key(option, given[option], task + KEY_SEPARATOR if option in PREFIXED_KEYS else "")
     if "external_id" in given:
-        given["external_id"] = _key("external_id", given["external_id"], "")
+        given["external_id"] = external_id_text(given["external_id"])
     _check(given)
 
     alternatives = {"eta", "delay_seconds"}
     replaced = changes.keys() | alternatives if given.keys() & alternatives else changes.keys()
     return {option: value for option, value in earlier.items() if option not in replaced} | given
+
+
+def external_id_text(external_id: Any) -> str:
+    """Return the text under which the cluster knows an external id. Raises TypeError or ValueError."""
+    return _key("external_id", external_id, "")
 
 
 def group_of(task: str, parameter: str, argument: Any) -> str:

@@ -12,7 +12,7 @@ from raftq.worker.arguments.kind_routing import with_kind
 from raftq.worker.enqueuing.grouped_calls import refuse_disorder
 from raftq.worker.enqueuing.submission import Submission
 from raftq.worker.enqueuing.worker_client import ResultReader, WorkerClient
-from raftq.worker.tasks.call_options import group_of, merged_options, refuse_early_expiry
+from raftq.worker.tasks.call_options import external_id_text, group_of, merged_options, refuse_early_expiry
 from raftq.worker.tasks.declaration import refuse_revealed_group
 from raftq.worker.tasks.handler import (
     CALL_MARKS,
@@ -57,6 +57,15 @@ class TaskDefinition(NamedTuple):
         if (queue := self.queue_of(options)) not in self.handlers:
             raise ValueError(f"no worker would run {self.name} in {queue!r}: declare queue={[*self.handlers, queue]}")
         return options
+
+    def external_id_text(self, external_id: Any) -> str:
+        """Raises TypeError or ValueError."""
+        return external_id_text(external_id)
+
+    def require_results(self, queue: str) -> None:
+        """Raises ValueError if the task stores no outcomes in this queue."""
+        if self.handlers[queue].result_seconds is None:
+            raise ValueError(f"{self.name} keeps no results: write @worker.task(result_seconds=3600)")
 
     def queue_of(self, options: Mapping[str, Any]) -> str:
         queue: str = options.get("queue", next(iter(self.handlers)))

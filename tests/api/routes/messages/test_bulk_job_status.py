@@ -5,6 +5,8 @@ from typing import Any
 
 import pytest
 
+from raftq.api.http.response_schemas import JobListItem, MessageStatus
+from raftq.api.request.context import RequestContext
 from raftq.api.routes.messages import bulk_job_status
 from tests.api.conftest import Client
 
@@ -79,3 +81,28 @@ async def test_partitions_are_parts_of_their_queue(client: Client) -> None:
 async def test_invalid_requests_are_refused(client: Client, query: str) -> None:
     assert (await client("GET", f"{JOBS}/jobs{query}")).status == 422
     assert (await client("GET", "/v1/queues/none/jobs?ids=1-0-1")).status == 404
+
+
+def test_a_listed_job_can_have_each_field_of_a_single_read_but_its_content() -> None:
+    content = {"body", "encoding", "attributes"}
+    of_chains = {"queue"}
+    assert set(JobListItem.__struct_fields__) == set(MessageStatus.__struct_fields__) - content - of_chains
+
+
+async def test_the_details_of_a_response_are_bounded(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bulk_job_status, "_RESULTS_BYTES", 1500)
+    ids = await client.enqueue(*"abcd")
+    receipts = [message["receipt"] for message in await client.lease(max=4)]
+    await client("POST", f"{JOBS}/extend", {"receipts": receipts, "progress": "x" * 1000})
+    listed = (await client("GET", f"{JOBS}/jobs?ids={','.join(ids)}&details=true")).json["jobs"]
+    assert [job["id"] for job in listed] == ids[:2]
+
+
+async def test_details_take_no_memory_budget_for_the_bodies(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    ids = [(await client.enqueue("x" * 100_000))[0] for _ in range(3)]
+    await client("POST", f"{JOBS}/reject", {"receipts": [(await client.lease())[0]["receipt"]]})
+    held: list[int] = []
+    monkeypatch.setattr(RequestContext, "hold_response_bytes", lambda _, size: held.append(size))
+
+    assert len((await client("GET", f"{JOBS}/jobs?ids={','.join(ids)}&details=true")).json["jobs"]) == 3
+    assert 0 < sum(held) < 10_000
