@@ -131,3 +131,13 @@ async def test_the_cause_disk_names_the_largest_queues_that_the_token_may_see(cl
     client.node.tokens_required = True
     narrow = await advice(bearer(client, "produce:sm*", "read:split"))
     assert narrow.split("`")[1::2] == ["split", "small"]
+
+
+async def test_a_full_queue_that_holds_back_nobody_is_said_to_take_dead_letters(client: Client) -> None:
+    await client("PUT", "/v1/queues/shared", {"max_messages": 1})
+    await hold_back(client, dead_letter_queue="shared")
+    assert (await client("POST", "/v1/queues/shared/messages", {"body": 1})).status == 429
+
+    causes = (await client("GET", "/v1/queues/shared/causes")).json["causes"]
+    [text] = [cause["text"] for cause in causes if cause["type"] == "full"]
+    assert text.endswith("it has 2 of at most 1 message, and refuses producers. It still takes every dead letter.")
