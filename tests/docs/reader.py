@@ -28,6 +28,7 @@ FAILING = {
     "Poison messages",
     "Fail single messages",
     "When a step fails",
+    "Stop at the first failure",
     "Long jobs and checkpoints",
     "Stop a slow job",
     "Survive an outage",
