@@ -408,6 +408,39 @@ def leave_batch_open(scenario: Scenario, queue: str) -> None:
     assert client.cancel_message(scenario.queue, sent.id)
 
 
+def fail_batch_fast(scenario: Scenario, queue: str) -> None:
+    """Reject a part in a similar queue. No handler may get its batch's parts behind the scenario's messages."""
+    if scenario.rows["handler"] == "Recorder":  # only its handlers can fail
+        return
+
+    client, group = scenario.receiver, scenario.options(0).get("group")
+    similar = _define_similar_queue(scenario)
+    then = [scenario.after.message("failed fast"), NextMessage(queue=similar, body="failed", when="failed")]
+    with client.batch(f"{scenario.name}-batch-fast", then=then, dead="cancel") as batch:
+        client.enqueue(scenario.queue, [NewMessage(body="cancelled", batch=batch.name, group=group)])
+        client.enqueue(similar, [NewMessage(body="fails", batch=batch.name, group=group)])
+
+    [part] = client.lease(similar, wait_seconds=WAIT_SECONDS)
+    client.reject(similar, [part.receipt], reason=SECRET)
+    state = batch.wait(WAIT_SECONDS)
+    failure = similar, part.id, f"rejected: {SECRET}"
+    assert (state.state, state.lost, state.cancelled) == ("done", 1, 1), state
+    assert tuple(dict(state.failed_part).values()) == failure, state
+
+    with closing(client.queue(similar).consume(prefetch=0)) as consumer, next(consumer) as callback:
+        assert callback.failed == failure, callback.failed
+    assert scenario.depth(f"{similar}.dead") == 1
+    for name in similar, f"{similar}.dead":
+        scenario.root.delete_queue(name)
+
+
+def _define_similar_queue(scenario: Scenario) -> str:
+    name = f"{scenario.name}-running"
+    shape = {key: scenario.settings[key] for key in ("partitions", "max_leased_per_group", "strict_order", "fair")}
+    scenario.receiver.define_queue(name, shape)
+    return name
+
+
 def watch_and_cancel(scenario: Scenario, queue: str) -> None:
     """Add jobs behind the scenario's messages, watch them, and cancel them through the handler, which must get none."""
 
@@ -438,9 +471,7 @@ def cancel_running_job(scenario: Scenario, queue: str) -> None:
         return
 
     client = scenario.receiver
-    similar = f"{scenario.name}-running"
-    shape = {name: scenario.settings[name] for name in ("partitions", "max_leased_per_group", "strict_order", "fair")}
-    client.define_queue(similar, shape)
+    similar = _define_similar_queue(scenario)
     client.enqueue(similar, [NewMessage(body="cancelled", group=scenario.options(0).get("group"))])
     with closing(client.queue(similar).consume(prefetch=0, lease_seconds=NEVER_SECONDS)) as consumer:
         delivery = next(consumer)
@@ -542,6 +573,7 @@ MEANWHILE = {
     "later producer": Steps(second=send_late),
     "cancelled batch": Steps(second=cancel_batch),
     "failed batch": Steps(second=leave_batch_open),
+    "batch fails fast": Steps(second=fail_batch_fast),
     "cancelled job": Steps(cancel_running_job, watch_and_cancel),
     "cancelled chain": Steps(second=cancel_chain),
     "rescheduled job": Steps(second=look_up_and_reschedule),
