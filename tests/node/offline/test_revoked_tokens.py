@@ -3,25 +3,25 @@
 import random
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from raftq.chaos.simulation.reference.data_folder_check import read_log
 from raftq.cli.main import run
 from raftq.node import identity
-from raftq.node.offline import restore
-from raftq.queues import commands
+from raftq.node.exit_codes import Fatal
+from raftq.node.offline import restore, token_revocation
 from raftq.queues.commands import CreateToken, Grant
-from raftq.replication import entries
-from raftq.replication.entries import Clocks
-from raftq.replication.raft.journal import NO_OP, REGULAR
+from raftq.queues.machine import Machine
+from raftq.replication.raft.journal import NO_OP
 from raftq.replication.raft.metadata_keys import CLOCKS
 from raftq.storage import snapshot
 from raftq.storage.database import u64
 from raftq.storage.environment import Environment
-from tests.node.offline.helpers import EXPIRE, backup_in
+from raftq.storage.write_overlay import Overlay
+from tests.node.offline.helpers import backup_in
 from tests.queues.conftest import Driver
-from tests.queues.features.helpers import copied
+from tests.queues.features.helpers import restored
 from tests.storage.data_folders import append, save
 
 IDS = [letter * 12 for letter in "abcdef"]
@@ -33,14 +33,14 @@ def token(token_id: str, name: str = "app", **fields: object) -> CreateToken:
     return CreateToken(token_id, b"d" * 32, name, "*", [Grant("admin", "*")], **fields)
 
 
-def started(backup: Driver, first_entry: bytes) -> Driver:
-    cluster = copied(backup)
-    cluster.together(*map(commands.decode, entries.decode(first_entry, 1)[1]))
-    return cluster
-
-
 def token_ids(cluster: Driver) -> set[str]:
     return {each.id for each in cluster.machine.view().tokens()[0]}
+
+
+def stored_token_ids(folder: Path) -> set[str]:
+    """Return the tokens that a node accepts before it has applied any entry."""
+    with closing(Environment(folder)) as environment, closing(Overlay(environment)) as tables:
+        return {each.id for each in Machine(tables).view().tokens()[0]}
 
 
 def write_backup(tables: Driver, folder: Path) -> Path:
@@ -60,10 +60,11 @@ def test_a_restored_cluster_has_exactly_the_tokens_that_were_not_revoked(seed: i
     in_backup, in_files, revoked = (set(rand.sample(IDS, rand.randint(0, 4))) for _ in range(3))
     backup = Driver()
     for token_id in sorted(in_backup):
-        backup.do(token(token_id, first=token_id in in_files))
+        expires_ms = rand.choice([None, backup.wall_ms + 60_000])
+        backup.do(token(token_id, first=token_id in in_files, expires_ms=expires_ms))
 
-    clocks = Clocks(backup.lease_ms, backup.wall_ms)
-    cluster = started(backup, restore.incarnation_entry(clocks, 0, rand.random() < 0.5, revoked))
+    token_revocation.revoke(backup.txn, revoked)
+    cluster = restored(backup, after_ms=0)  # this audits the tables
     assert token_ids(cluster) == in_backup - revoked
 
     for token_id in sorted(in_files):
@@ -81,13 +82,10 @@ def test_a_restore_revokes_the_named_tokens_and_lists_the_others(
 
     assert run(["restore", str(file), "--data", str(tmp_path / "new"), *how, f"--revoke={LEAKED},{NEWER}"]) == 0
     lines = capsys.readouterr().out.splitlines()
-    assert lines[1] == f"The new cluster revokes the token {LEAKED} (leaked)."
+    assert lines[1] == f"The token {LEAKED} (leaked) is revoked."
     assert lines[2].startswith(f"The backup has no token {NEWER}")
     assert [line for line in lines if line.startswith("  ")] == [f"  {SHOP}  shop"]
-
-    with closing(Environment(tmp_path / "new" / node_folder)) as environment:
-        _, (first_entry, _, _) = read_log(environment)
-    assert token_ids(started(backup, first_entry)) == {SHOP, EXPIRED}
+    assert stored_token_ids(tmp_path / "new" / node_folder) == {SHOP, EXPIRED}
 
 
 @pytest.mark.parametrize("options", [[], ["--revoke="]])
@@ -108,12 +106,30 @@ def test_restores_have_the_same_identity_only_if_they_revoke_the_same_tokens(tmp
     assert len({identify(), identify(SHOP), identify(LEAKED), identify(SHOP, LEAKED)}) == 4
 
 
-@pytest.mark.parametrize("restarts_retention", [False, True])
-@pytest.mark.parametrize("revoked", [[], [LEAKED]])
-def test_a_recovery_recognizes_the_first_entry_of_any_restore(restarts_retention: bool, revoked: list[str]) -> None:
-    entry = restore.incarnation_entry(Clocks(5, 6), 0, restarts_retention, revoked)
-    assert restore.is_incarnation_entry(entry)
+def test_no_node_starts_on_a_restore_that_was_interrupted_before_the_revocation(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backup = Driver()
+    backup.do(token(LEAKED))
+    folder = tmp_path / "new"
+    command = ["restore", str(write_backup(backup, tmp_path)), "--data", str(folder), *NODE, f"--revoke={LEAKED}"]
 
-    first = bytes(entries.decode(entry, 1)[1][0])
-    for other in [], [first], [first, EXPIRE, EXPIRE]:
-        assert not restore.is_incarnation_entry(entries.encode(Clocks(5, 6), other, REGULAR))
+    with monkeypatch.context() as patch:
+        patch.setattr(token_revocation, "revoke", Mock(side_effect=RuntimeError))
+        with pytest.raises(RuntimeError):
+            run(command)
+    with pytest.raises(Fatal, match="was interrupted: run raftq restore again"):
+        Environment(folder, accept=lambda named: identity.check_owner(named, folder, "c2", "n1"))
+
+    assert (run(command), stored_token_ids(folder)) == (0, set())
+
+
+def test_a_restore_can_both_revoke_a_token_and_reset_the_clock(tmp_path: Path) -> None:
+    backup = Driver()
+    backup.together(token(SHOP), token(LEAKED, expires_ms=backup.wall_ms + 60_000))
+    file = write_backup(backup, tmp_path)
+
+    node = {"cluster_id": "c2", "node_id": "n1", "members": {"n1": "h:1"}}
+    earlier_ms = backup.wall_ms - 3_600_000
+    done = restore.restore_node(file, tmp_path / "new", **node, wall_ms=earlier_ms, resets_clock=True, revoked=[LEAKED])
+    assert ("clock reset" in done.identity, stored_token_ids(tmp_path / "new")) == (True, {SHOP})

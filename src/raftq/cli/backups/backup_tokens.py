@@ -19,9 +19,7 @@ class BackupTokens:
     def lines(self, revoked: AbstractSet[str], now_ms: int) -> list[str]:
         """Call this after the scan."""
         names = {token.id: token.name for token in self._tokens}
-        lines = [
-            f"The new cluster revokes the token {each} ({names[each]})." for each in sorted(revoked & names.keys())
-        ]
+        lines = [f"The token {each} ({names[each]}) is revoked." for each in sorted(revoked & names.keys())]
         lines += [
             f"The backup has no token {each}: that token is newer, was revoked earlier, or its id is mistyped."
             for each in sorted(revoked - names.keys())

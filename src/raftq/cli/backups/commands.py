@@ -273,7 +273,7 @@ def _standard_output() -> Iterator[_CountingWriter]:
     "--revoke",
     multiple=True,
     metavar="ID,...",
-    help="Revoke these tokens in the new cluster, as its first action. Name all that were revoked after the backup, "
+    help="Revoke these tokens before the new cluster starts. Name all that were revoked after the backup, "
     "and the same on every node. The list may be empty.",
 )
 @queue_option("--queue", help="Restore only this queue, into the running cluster at --url.")
