@@ -62,7 +62,7 @@ def _advice(view: View, key: str, record: QueueDiscards) -> str:
         advice = f"`raftq queues set {name} --dead-letter-queue {name}.dead` keeps such messages from now on."
     if mode == "off":
         return f"{advice} The queue's archive is off, so the producer must send them again."
-    # The filters never change during an incident: other filters would start a second replay of the same jobs.
+    # The filters never change during an incident: other filters would start a second replay, which is refused.
     selection = f"{name} --outcome dropped --outcome expired --since {_timestamp(record.since_ms)}"
     advice += f" While the archive has them, `raftq archive list {selection}` shows them."
     if mode == "no-bodies":

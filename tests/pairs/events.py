@@ -6,6 +6,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import make_dataclass
+from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 from unittest import mock
@@ -303,6 +304,12 @@ def ack(scenario: Scenario, queue: str) -> None:
 
 def replay(scenario: Scenario, queue: str) -> None:
     scenario.count(queue, lambda: scenario.admin.replay_archived(queue).enqueued)
+
+    other_selection = partial(scenario.admin.replay_archived, queue, until=timedelta(0))
+    if other_selection(dry_run=True).repeated:
+        with pytest.raises(Refused, match="could run twice"):
+            other_selection()
+    assert not other_selection(repeated="skip").enqueued, "a second replay has repeated jobs"
 
 
 def move(scenario: Scenario, queue: str, to: str, *flags: str) -> None:
