@@ -143,7 +143,8 @@ async def test_a_restore_lists_pauses_and_dedup_ids_only_if_the_queue_has_lost_t
         await site.client.delete_queue("jobs")
         await site.client.define_queue("jobs", settings)
     out = (await site.repair("restore")).out
-    assert ["pause them again" in out, "dedup ids of finished messages" in out] == [is_recreated] * 2
+    assert ["paused here too" in out, "dedup ids of finished messages" in out] == [is_recreated] * 2
+    assert "pause them again" not in out
 
 
 async def test_a_restore_from_before_a_recovery_says_that_the_queue_still_has_the_job(site, monkeypatch):

@@ -46,7 +46,7 @@ async def test_a_queue_is_rebuilt_although_timers_and_a_restart_come_before_its_
     assert [item._replace(message=item.message._replace(deadline_ms=None)) for item in after.messages] == [
         item._replace(message=item.message._replace(deadline_ms=None)) for item in before.messages
     ]
-    assert after._replace(messages=[], info=None) == before._replace(messages=[], info=None)
+    assert after._replace(messages=[], info=None, purged_groups=None) == before._replace(messages=[], info=None)
     assert (after.info.settings, after.info.options) == (before.info.settings, before.info.options)
     assert len(await cluster.messages("outcome=purged,queue-deleted&limit=5")) == 13
 

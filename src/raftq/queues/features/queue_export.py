@@ -145,7 +145,7 @@ class CopyReads(Reads):
         outcomes = (decode_outcome(value) for queue in queues for _, value in self._records(OUTCOME, queue.number))
         redrives = [decode_redrive(value) for queue in queues for _, value in self._records(REDRIVE, queue.number)]
         pauses = [item for queue in queues for item in paused_groups(state, queue)]
-        held = {group: pause.since_ms for group, pause in pauses if pause.until_ms is None}
+        held = {group: pause.since_ms or 0 for group, pause in pauses if pause.until_ms is None}
         return QueueCopy(
             info,
             state.component(QueueMetadata).get(key),

@@ -285,6 +285,9 @@ def test_only_an_untimed_pause_in_a_strict_queue_refuses_a_move(
 
     driver.do(c.PauseGroup(QUEUE, "ada", "resume"))
     assert driver.do(c.MoveMessages(QUEUE, OTHER)).done
+    if strict is None:  # the pause has moved with the message
+        assert drain(driver, OTHER) == []
+        driver.do(c.PauseGroup(OTHER, "ada", "resume"))
     assert drain(driver, OTHER) == [b"1"]
 
 
