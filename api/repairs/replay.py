@@ -378,7 +378,7 @@ class _Step:
         for record, verdict in zip(records, verdicts, strict=True):
             reason = _skip_reason(run, record) or repeats.get(verdict)
             page.append(reason or self._outgoing(record, check.identity(record, verdict, salt)))
-            if not len(page) % _STEP_MESSAGES:
+            if not len(page) % _STEP_MESSAGES or len(page) == len(records):
                 await asyncio.sleep(0)
         return page
 

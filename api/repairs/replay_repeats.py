@@ -18,7 +18,7 @@ from raftq.queues.views.view import View
 from raftq.replication.replica import Replica
 
 #: Number of jobs that are looked up before other tasks get a turn.
-_STEP_JOBS: Final = 500
+_STEP_JOBS: Final = 250
 #: Part of stored identities, so it never changes.
 _SUBSTITUTE_SALT: Final = "replay"
 
@@ -75,6 +75,7 @@ class RepeatCheck(NamedTuple):
         verdicts: list[Verdict] = []
         taken: set[bytes] = set()
         for start in range(0, len(jobs), _STEP_JOBS):
+            await asyncio.sleep(0)
             part = jobs[start : start + _STEP_JOBS]
             identities = [b"" if job is None else self._shared_identity(job) for job in part]
             outcomes = self.replica.stale().copy_outcomes(self.key, identities)
@@ -85,7 +86,8 @@ class RepeatCheck(NamedTuple):
                 else:
                     verdicts.append(Verdict.RETURNED if identity in taken else self._verdict(job, identity, outcome))
                     taken.add(identity)
-            await asyncio.sleep(0)
+
+        await asyncio.sleep(0)  # the caller goes through all jobs again
         return verdicts
 
     def _verdict(self, job: Messages, identity: bytes, outcome: int | None) -> Verdict:

@@ -208,6 +208,19 @@ async def test_a_new_copy_of_implicit_dead_letters_reports_the_retention_that_it
     assert (await site.client.stats("jobs.dead"))["ready"] == 1
 
 
+@pytest.mark.parametrize("is_restore_first", [True, False])
+async def test_a_restore_and_a_replay_return_an_acked_job_once(site: Site, is_restore_first: bool) -> None:
+    receipts = await site.lease()
+    site.back_up()
+    await site.client.ack("jobs", receipts)
+
+    if is_restore_first:
+        await site.repair("restore", "--add")
+    replayed = await site.raftq("archive", "replay", "jobs", "--yes")
+    await site.repair("restore", "--add")
+    assert ("could run twice" in replayed.error, site.copy("jobs").info.ready) == (is_restore_first, 1)
+
+
 @pytest.mark.parametrize("outcome", ["acked", "dead"])
 async def test_only_a_replay_of_dead_jobs_advises_a_redrive_before_it_begins(site: Site, outcome: str) -> None:
     await site.client.ack("jobs", await site.lease())
