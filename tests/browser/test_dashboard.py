@@ -241,7 +241,7 @@ def test_a_whole_queue_is_redriven_slowly_and_cancelled(page: Any, url: str, cli
     client.reject("slow", [message.receipt for message in client.lease("slow", max=50)])
     open_queue(page, url, "slow.dead")
     choose(page, "Redrive dead letters")
-    page.get_by_label("Messages a second").fill("1")
+    page.get_by_role("textbox", name="Messages a second").fill("1")
     press(page, "Start")
     see(page, re.compile(r"Redriving: \d+ of 50 moved"))
     press(page, "Cancel")

@@ -212,3 +212,31 @@ def test_the_result_of_an_undo_speaks_of_the_dashboard(visit: Visit) -> None:
     result.get_by_text("To enqueue them, undo again with “Also parts”.").wait_for()
     assert "results of finished messages: all, because the archive does not keep them" in result.inner_text()
     assert "--" not in result.inner_text()
+
+
+@pytest.mark.parametrize("queue", ["shop", "shop.1"])
+def test_the_dead_letters_of_partitions_are_redriven(visit: Visit, queue: str) -> None:
+    visit.client.define_queue("shop", {"partitions": 2})
+    fail(visit.client, "shop.1", "dead")
+    visit.open(f"queues/{queue}")
+    choose(visit.page, "Redrive dead letters")
+    see(visit.page, "Redrive 1 message?")
+    submit(visit.page)
+    assert bodies(visit.client, "shop.1") == ["dead"]
+
+
+def test_no_edit_is_offered_that_a_strict_order_forbids(visit: Visit) -> None:
+    visit.client.define_queue("shop", {"strict_order": True})
+    visit.client.enqueue("shop", [NewMessage(body=1, group="ada")])
+    visit.open("queues/shop")
+    open_message(visit.page)
+    press(visit.page, "Edit and send again")
+    see(visit.page, "shop has a strict order, so a waiting job of a group cannot be edited.")
+
+
+def test_a_revocation_says_if_it_signs_the_user_out(page: Any, guarded_site: GuardedSite) -> None:
+    page.goto(f"{guarded_site.node_url}/#/tokens")
+    page.get_by_label("Token").fill(guarded_site.first_token)
+    press(page, "Sign in")
+    page.get_by_role("row").filter(has_text="admin *").get_by_role("button", name="Revoke").click()
+    see(page, "This page uses it, so you will need another token to sign in.")

@@ -171,3 +171,19 @@ def test_a_priority_and_attributes_are_checked(visit: Visit) -> None:
     submit(page)
     [message] = visit.client.peek("shop").messages
     assert (message.priority, message.attributes) == (7, {"rate": 1})
+
+
+def test_a_publish_takes_its_attributes_and_says_if_no_queue_has_got_it(visit: Visit) -> None:
+    visit.client.define_topic("shop")
+    visit.client.subscribe("shop", "shop-red", {"color": ["red"]})
+    visit.open("topics/shop")
+    for color, outcome in (("blue", "the message was not stored anywhere"), ("red", "1 queue got it.")):
+        press(visit.page, "Publish a message")
+        fill(visit.page, {"Body": "1", "Attributes": f'{{"color": "{color}"}}'})
+        submit(visit.page)
+        see(visit.page, outcome)
+
+    press(visit.page, "Unsubscribe")
+    submit(visit.page)
+    assert visit.client.subscriptions("shop") == []
+    assert visit.client.stats("shop-red")["ready"] == 1

@@ -56,7 +56,7 @@ def test_the_list_empties_when_a_redrive_of_all_ends(page: Any, url: str, client
     see(page, "4 found")
 
     press(page, "Redrive all")
-    page.get_by_label("Messages a second").fill("1")
+    page.get_by_role("textbox", name="Messages a second").fill("1")
     confirm(page, "Start")
     see(page, "None found")
     assert page.locator(".messages").get_by_role("link", name=MESSAGE_ID).count() == 0

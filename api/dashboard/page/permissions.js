@@ -9,6 +9,9 @@ export const loadToken = async () => {
   return token;
 };
 
+/** Return whether this tab has signed in with the token of this id. */
+export const isOwnToken = (id) => token?.id === id;
+
 const covers = (names, name) => (names.endsWith("*") ? name.startsWith(names.slice(0, -1)) : names === name);
 
 /** Suffix of a partition's name. A grant on a queue also covers its partitions. */

@@ -20,7 +20,7 @@ const tasksOf = async (queue) => {
 /** Return `{element, offerTasksOf}`. The field offers the tasks of `queue`, and later those of the queue that `offerTasksOf` names. */
 export const taskField = (queue, value = "") => {
   const options = h("datalist", { id: "tasks" });
-  const element = field("Task", "task", { value, list: options.id, autocomplete: "off" }, 'Only for a queue of tasks. The body then has the arguments by name, such as {"days": 30}.');
+  const element = field("Task", "task", { value, list: options.id, autocomplete: "off" }, 'For a queue of tasks. The body then has its arguments, such as {"days": 30}.');
   element.append(options);
 
   let latest = null;

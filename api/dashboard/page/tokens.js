@@ -5,6 +5,7 @@ import { actionTable, h, render } from "./dom.js";
 import { time } from "./format.js";
 import { getAll, path } from "./http.js";
 import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
+import { isOwnToken } from "./permissions.js";
 import { poll } from "./polling.js";
 
 const POLL_MS = 10000;
@@ -36,7 +37,7 @@ export const tokens = () => {
   const revoke = async (token) => {
     await requestDialog({
       title: `Revoke ${token.name}?`,
-      text: "Nodes refuse it from then on.",
+      text: `Nodes refuse it from then on.${isOwnToken(token.id) ? " This page uses it, so you will need another token to sign in." : ""}`,
       button: "Revoke the token",
       name: token.name,
       buildRequest: () => ({ method: "DELETE", path: path`v1/tokens/${token.id}` }),

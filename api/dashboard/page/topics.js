@@ -100,7 +100,9 @@ export const topic = (name) => {
       buildRequest: (values) => ({ method: "POST", path: `${base}/messages`, body: readMessage(values) }),
       send: idempotentSender(),
     });
-    if (response) notice(`${pluralize(response.messages[0].queues, "queue")} got it.`);
+    if (!response) return;
+    const [{ queues }] = response.messages;
+    notice(queues ? `${pluralize(queues, "queue")} got it.` : "No subscription matches, so the message was not stored anywhere.");
   };
   const destroy = async () => {
     const response = await requestDialog({
@@ -113,7 +115,7 @@ export const topic = (name) => {
     });
     if (response) location.hash = urlOf("topics");
   };
-  const attributesField = field("Attributes", "attributes", { placeholder: "{\"color\": \"red\"}", input: debounce(300, () => tester.reload()) });
+  const attributesField = field("Attributes", "previewed-attributes", { placeholder: "{\"color\": \"red\"}", input: debounce(300, () => tester.reload()) });
   const test = async ({ isCurrent }) => {
     const text = attributesField.querySelector("input").value.trim();
     if (!text) return render(preview);
