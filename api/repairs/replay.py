@@ -244,7 +244,7 @@ class _Step:
         return await archive_scans.cache_of(self._ctx.shared).get(EndedDeadLetters, reader, key, run.since_ms, index)
 
     def _undo_targets(self, purges: list[Purge]) -> dict[int, str]:
-        targets = {}
+        targets: dict[int, str] = {}
         for purge in purges:
             undo = store_of_purge(self._ctx, self._key, purge).latest
             if undo is not None and undo.to is not None:

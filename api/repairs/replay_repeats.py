@@ -46,7 +46,7 @@ class RepeatCheck(NamedTuple):
     cluster_id: str
     #: The key of the whole queue, and the last log entry of the replay's range.
     key: str
-    index: int
+    last_index: int
     #: None if the replay leaves out no dead job, or selects no purged message.
     dead_letters: EndedDeadLetters | None
     purged_copies: PurgedCopies | None
@@ -96,7 +96,7 @@ class RepeatCheck(NamedTuple):
             return Verdict.RETURNED
 
         is_dead = job.outcome == "dead"
-        if is_dead and self.dead_letters is not None and not self.dead_letters.has_ended(job, self.index):
+        if is_dead and self.dead_letters is not None and not self.dead_letters.has_ended(job, self.last_index):
             return Verdict.HAS_DEAD_LETTER
 
         if outcome is None:
