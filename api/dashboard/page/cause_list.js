@@ -13,14 +13,13 @@ import { poll } from "./polling.js";
 import { recentAttempts } from "./recent_attempts.js";
 import { Sparklines } from "./sparklines.js";
 import { inUse, keepOrder } from "./freeze_rows_on_hover.js";
-import { stoppedJobs } from "./stopped_groups.js";
+import { revisionFor, stoppedJobs } from "./stopped_groups.js";
 
 const ROWS_MAX = 20;
 /** If more queues than this have the same cause, they are collapsed into one row. */
 const COLLAPSE_ABOVE = 10;
 /** How long a row stays visible after its cause has ended. */
 const LINGER_MS = 60000;
-const LETTERS_POLL_MS = 2000;
 
 const keyOf = (cause) => [cause.type, cause.queue, cause.schedule, cause.batch, cause.node, cause.worker, cause.group, cause.message].join(" ");
 
@@ -168,7 +167,7 @@ export const causeList = ({ onQueuePage = false } = {}) => {
   const withLetter = (cause) => (isStop(cause) ? { ...cause, letter: letters.of(cause) } : cause);
   const stops = () => [...entries.values()].filter(({ cause, ended }) => !ended && isStop(cause)).map(({ cause }) => cause);
   // A load sends no request unless a stop is new, or its dead-letter queue has changed.
-  poll(card, () => letters.load(stops()), { intervalMs: LETTERS_POLL_MS });
+  poll(card, () => letters.load(stops()), { revision: () => stops().map(revisionFor).join() });
   /** Show the causes, which are ordered worst first. */
   const update = (causes) => {
     const now = Date.now();

@@ -13,6 +13,9 @@ import { isPermanent } from "./polling.js";
 const ACTIVE_POLL_MS = 3000;
 const WAITING_POLL_MS = 10000;
 
+const isActive = (history) => history.state === "leased" || history.chain?.some((step) => ["ready", "leased"].includes(step.state));
+const intervalFor = (history) => (isActive(history) ? ACTIVE_POLL_MS : WAITING_POLL_MS);
+
 /**
  * Return `{read, intervalMs, revision}` for `sidePanel`.
  *
@@ -23,13 +26,15 @@ const WAITING_POLL_MS = 10000;
 export const jobReader = ({ queue, id, handler, isFinished, archived, searchesArchive }) => {
   /** The message when it was last seen in its queue. */
   let lastSeen = null;
+  /** An id never returns to its queue. A message that was never seen there may only be missing on a node that lags. */
+  let hasLeft = Boolean(isFinished);
   let hasSearchedArchive = false;
   let intervalMs = ACTIVE_POLL_MS;
 
   const readLive = async (message, controls) => {
     const history = await readHistory(id).catch((error) => ({ error }));
     lastSeen = message;
-    intervalMs = message.state === "leased" || history.error ? ACTIVE_POLL_MS : WAITING_POLL_MS;
+    intervalMs = intervalFor(history);
     return { ...messagePanel(queue, message, history, controls), message, history };
   };
 
@@ -44,16 +49,16 @@ export const jobReader = ({ queue, id, handler, isFinished, archived, searchesAr
 
   const readDeparted = async (controls, isCurrent) => {
     archived ??= await findArchived(isCurrent);
-    const needsStatus = !archived || archived.outcome === "acked";
-    const reading = needsStatus ? readMessage(queue, id).catch((error) => ({ error })) : null;
-    const [history, status] = await Promise.all([readHistory(id).catch((error) => ({ error })), reading]);
+    const history = await readHistory(id).catch((error) => ({ error }));
+    const needsStatus = archived ? archived.outcome === "acked" : !lastSeen || history.state === "acked";
+    const status = needsStatus ? await readMessage(queue, id).catch((error) => ({ error })) : null;
 
     const mayPass = [history.error, status?.error].some((error) => error && !isPermanent(error));
     const isOver = !mayPass && (Boolean(history.error) || isSettled(history));
-    intervalMs = isOver ? Infinity : ACTIVE_POLL_MS;
+    intervalMs = isOver ? Infinity : intervalFor(history);
     if (archived) return { ...finishedJobPanel(archived, history, status, controls), message: archived, history };
 
-    const known = status.error ? null : status;
+    const known = status?.error ? null : status;
     if (!lastSeen && !known && history.error) throw status.error;
     return { ...departedMessagePanel(queue, { id, lastSeen, status: known }, history, controls), message: lastSeen, history };
   };
@@ -61,10 +66,11 @@ export const jobReader = ({ queue, id, handler, isFinished, archived, searchesAr
   return {
     async read(controls, isCurrent) {
       // Without `wait`, the node does not follow the id out of the queue.
-      const message = isFinished || archived ? null : await unlessMissing(get(path`v1/queues/${queue}/messages/${id}`));
+      const message = hasLeft ? null : await unlessMissing(get(path`v1/queues/${queue}/messages/${id}`));
+      hasLeft = !message && (hasLeft || Boolean(lastSeen));
       return message ? readLive(message, { ...controls, handler }) : readDeparted({ ...controls, handler }, isCurrent);
     },
     intervalMs: () => intervalMs,
-    revision: () => (isFinished || intervalMs === Infinity ? "" : revisionOf(queue)),
+    revision: () => (hasLeft || intervalMs === Infinity ? "" : revisionOf(queue)),
   };
 };

@@ -82,7 +82,7 @@ export const messagePanel = (queue, message, history, controls) => {
  * `status` what the queue still knows of it. Both may be null.
  */
 export const departedMessagePanel = (queue, { id, lastSeen, status }, history, controls) => {
-  const fate = history.error ? null : [history.text, " ", openThereLink(history)];
+  const fate = history.error ? null : [history.text, " ", history.now_id !== id && openThereLink(history)]; // the node hides an id that the token may not read
   const hasResult = status?.state === "acked" && status.body.text !== "null";
   const source = lastSeen ?? (status?.state !== "acked" && status?.body.text !== "null" && status);
   return {

@@ -23,6 +23,8 @@ const attemptsText = (message) => (message.state === "leased" && !attemptsOf(mes
 const PAGE_SIZE = 50;
 /** A search that has taken more requests is repeated only by the user, or after an action. */
 const POLLED_REQUESTS_MAX = 4;
+/** The ages and countdowns of the rows are redrawn this often. */
+const REDRAW_MS = 5000;
 const STATES = ["ready", "leased", "delayed", "any"];
 /** Columns that are shown only if some message has a value for them: label -> function that returns the value. */
 const OPTIONAL_COLUMNS = { Group: (message) => message.group, From: originOf, "Last error": lastError, Attempts: (message) => message.failures || message.dead_letter || isRetry(message) };
@@ -48,6 +50,7 @@ export const messages = (queue, initial) => {
   /** A newer result, which waits until the list is no longer in use. */
   let heldPage = null;
   let requests = 0;
+  let drawnAt = 0;
   const selected = new Set();
   const states = h("div", { class: "choice", role: "group", "aria-label": "State" });
   const load = () => poller.reload();
@@ -207,6 +210,7 @@ export const messages = (queue, initial) => {
     return h("tr", { "data-key": message.id, class: message.isGone ? "ended" : null, "aria-current": message.id === panel.opened ? "true" : null }, Object.keys(columns).map((name) => cells[name]));
   };
   const draw = () => {
+    drawnAt = performance.now();
     const optional = { ...OPTIONAL_COLUMNS, Actions: offersEdit };
     const columns = Object.fromEntries(Object.entries(COLUMNS).filter(([name]) => !optional[name] || page.messages.some(optional[name])));
     render(table, page.messages.length > 0 && simpleTable(columns, page.messages.map(row(columns))));
@@ -250,6 +254,7 @@ export const messages = (queue, initial) => {
     update() {
       if (adaptToQueue()) load();
       if (heldPage && !isInUse()) showPage(heldPage);
+      if (performance.now() - drawnAt > REDRAW_MS) draw();
       drawStates();
     },
     navigate(next) {

@@ -79,9 +79,6 @@ const timingFacts = (kind, percentiles) =>
     fact(`${label} ${kind}`, percentiles ? elapsed(percentiles[field] * 1000) : h("span", { class: "zero" }, "–")),
   );
 
-/** Cause types that mean that the queue's jobs fail. */
-const FAILING = ["failing-queue", "failing-worker"];
-
 /** Return a link to the dead letters of each source queue that may have some, with their number if `counts` has it. */
 const originLinks = (name, sources, counts) => {
   const numbers = new Map(Object.entries(counts?.origins ?? {}));
@@ -153,7 +150,7 @@ export const queue = (name, { parts, filter }) => {
   const redriveButton = h("button", { class: "main", hidden: true, click: () => redriveAll(name) }, "Redrive all");
   /** Highlight what the queue needs most: a redrive of its dead letters, a pause while its jobs fail, or else a message. */
   const showButtons = (holdsDeadLetters, stats) => {
-    const isFailing = causes.some((cause) => FAILING.includes(cause.type));
+    const isFailing = causes.some((cause) => cause.type === "failing-queue"); // if only one worker fails, a pause would stop the others too
     redriveButton.hidden = !holdsDeadLetters || !stats.ready;
     enqueueButton.hidden = !redriveButton.hidden && may("admin", name);
     enqueueItem.hidden = !enqueueButton.hidden || !may("produce", name);

@@ -9,6 +9,7 @@ import { unchangedText } from "./message_actions.js";
 import { hasEnded, readHistory } from "./message_history.js";
 import { findMessages } from "./message_search.js";
 import { may } from "./permissions.js";
+import { isPermanent } from "./polling.js";
 import { urlOf, withFilter } from "./routing.js";
 
 /** Maximum number of dead letters that one load looks up. The others have their turn in the next loads. */
@@ -46,11 +47,13 @@ const findDeadLetter = async (stop) => {
   return isFound ? { state: "found", queue: history.queue, id: history.now_id } : search(stop);
 };
 
+/** Return a text that changes when the dead letter of a stop may have changed. */
+export const revisionFor = (stop) => `${stop.message} ${revisionOf(deadLetterQueueNamed(stop.queue))}`;
+
 /** Return `{load, of}`: the dead letters of some stops. `of` is undefined before the first lookup. Another follows only after a change of the dead-letter queue. */
 export const stoppedJobs = () => {
   /** Id of a failed job -> `{letter, revision}`, the oldest lookup first. */
   const known = new Map();
-  const revisionFor = (stop) => revisionOf(deadLetterQueueNamed(stop.queue));
   const load = async (stops) => {
     const byId = new Map(stops.map((stop) => [stop.message, stop]));
     for (const id of known.keys()) if (!byId.has(id)) known.delete(id);
@@ -59,7 +62,8 @@ export const stoppedJobs = () => {
     const outdated = [...known.keys()].map((id) => byId.get(id)).filter((stop) => known.get(stop.message).revision !== revisionFor(stop));
     for (const stop of [...unseen, ...outdated].slice(0, LOOKUPS_MAX)) {
       const revision = revisionFor(stop);
-      const entry = await findDeadLetter(stop).then((letter) => ({ letter, revision }), () => ({ letter: UNKNOWN, revision: null }));
+      const failed = (error) => ({ letter: UNKNOWN, revision: isPermanent(error) ? revision : null });
+      const entry = await findDeadLetter(stop).then((letter) => ({ letter, revision }), failed);
       known.delete(stop.message);
       known.set(stop.message, entry);
     }
