@@ -110,7 +110,7 @@ def attributes_of_tick(day, zone="America/New_York"):
 @given(first_week=st.integers(-100, 2000), zone=st.sampled_from(["America/New_York", "Pacific/Auckland", "UTC"]))
 def test_wages_are_paid_every_14_days_in_any_year_and_zone(first_week, zone):
     paid = []
-    delivery = SimpleNamespace()
+    delivery = SimpleNamespace(enqueued_at_ms=0)
     source = WAGES.replace("America/New_York", zone)
     tasks = load(source, current_delivery=lambda: delivery, print=lambda _, day: paid.append(day))
 
