@@ -25,6 +25,18 @@ _FOLDERS = (sys.base_prefix, sys.prefix, str(ROOT))
 #: If a folder is a link, as those of pyenv can be, programs need it under both names.
 _SHARED = sorted({*_FOLDERS, *map(os.path.realpath, _FOLDERS)} - {"/usr"})
 
+
+def _links_to_python():
+    """Yield a command for each link between the environment and its Python that no shared folder has."""
+    link = Path(sys.executable)
+    while link.is_symlink():
+        if not any(map(link.is_relative_to, _SHARED)):
+            in_host = Path("/run/root", link.relative_to("/"))
+            yield shlex.join(["mkdir", "-p", str(in_host.parent)])
+            yield shlex.join(["ln", "-sf", str(link.resolve()), str(in_host)])
+        link = link.parent / link.readlink()
+
+
 #: Bash is the first process of a PID namespace around the host. When its input ends, the kernel kills all others.
 _BOOT = f"""
 umask 022
@@ -34,6 +46,7 @@ mount -t cgroup2 none /sys/fs/cgroup
 mkdir -p /run/root "$DISK" "$DISK.work"
 mount -t overlay -o "lowerdir=$IMAGE,upperdir=$DISK,workdir=$DISK.work" none /run/root
 ln -sf {shlex.quote(str(Path(sys.executable).parent / "raftq"))} /run/root/usr/local/bin/
+{"; ".join(_links_to_python())}
 test -e /run/root/home/ann || chroot /run/root sh -ec "$PREPARE"
 ip link set lo up
 systemd-nspawn --boot --directory=/run/root --machine=host --register=no --keep-unit --console=read-only \
