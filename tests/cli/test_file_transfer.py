@@ -325,3 +325,18 @@ async def test_a_grown_file_is_refused_until_repeated_decides(raftq):
     skipping = "write", "jobs", "log", "--repeated", "skip"
     assert await raftq(*skipping) == (0, "wrote 2 new lines of log into jobs, and skipped 2\n", "")
     assert "log is already in jobs, 4 lines" in (await raftq(*skipping))[1]
+
+
+async def test_half_a_line_of_a_log_is_held_back_and_named_until_it_is_whole(raftq):
+    log = raftq.folder / "log"
+    holding = "write", "jobs", "log", "--repeated", "skip", "--last-line", "hold"
+    log.write_text("a\npay 10")
+    assert (await raftq("write", "jobs", "log", "--last-line", "hold")).code == Exit.USAGE
+
+    ended = await raftq(*holding)
+    assert (ended.code, "held back the last line of log" in ended.error) == (0, True)
+
+    log.write_text("a\npay 1000\n")
+    assert await raftq(*holding) == (0, "wrote 1 new lines of log into jobs, and skipped 1\n", "")
+    async with AsyncClient(raftq.node.url) as client:
+        assert [message.body for message in (await client.peek("jobs")).messages] == [b"a", b"pay 1000"]

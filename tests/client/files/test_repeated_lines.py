@@ -11,6 +11,7 @@ import pytest
 
 from raftq.client.client import AsyncClient
 from raftq.client.errors import FileRefused, Refused
+from raftq.client.files import source_file
 from raftq.client.files.source_file import Limits
 from tests.client.files.conftest import LIMITS, crashed
 from tests.client.files.crash_injection import Crash, Crasher
@@ -160,3 +161,47 @@ async def test_a_run_of_the_last_release_continues_with_the_same_bodies(mover):
 
     await mover.write("jobs", path, is_text=True)
     assert await bodies(mover) == [b"a\r"] * 20
+
+
+@pytest.mark.parametrize("rotated", [b"c\n", b"a\nc\n", b"c\nd"])
+async def test_a_rotated_log_is_sent_in_full_although_it_is_shorter(mover, rotated):
+    await mover.write("jobs", changed(mover, b"a\nb\nlong\n"), repeated="skip")
+    await mover.write("jobs", changed(mover, rotated), repeated="skip")
+    assert await bodies(mover) == [b"a", b"b", b"long", *rotated.split()]
+
+
+@pytest.mark.parametrize("truncated", [b"", b"a\n"])
+async def test_a_beginning_of_the_last_run_has_nothing_new(mover, truncated):
+    for content in b"a\nb\n", truncated, b"a\nb\nc\n":
+        assert (await mover.write("jobs", changed(mover, content), repeated="skip")).finished
+    assert await bodies(mover) == [b"a", b"b", b"c"]
+
+
+@pytest.mark.parametrize("shorter", [b"a\nb", b"a\nbb\nc\n", b"a\nbb\nx\n"])
+async def test_a_shorter_file_is_refused_if_only_its_start_is_known_to_be_of_the_last_run(mover, monkeypatch, shorter):
+    monkeypatch.setattr(source_file, "HEAD_LINES_MAX", 2)
+    whole = b"a\nbb\nc\nd\n"
+    await mover.write("jobs", changed(mover, whole), repeated="skip")
+
+    with pytest.raises(FileRefused, match=r"is shorter than .* --repeated send"):
+        await mover.write("jobs", changed(mover, shorter), repeated="skip")
+
+    await mover.write("jobs", changed(mover, whole), repeated="skip")
+    assert await mover.content("jobs") == whole
+
+
+@pytest.mark.parametrize("seed", range(6))
+async def test_a_log_that_is_cut_anywhere_arrives_once_in_whole_lines_if_its_last_line_is_held(mover, seed):
+    random = Random(seed)
+    lines = [b"%d" % number * random.randint(1, 4) for number in range(8)]
+    content = b"\n".join(lines)
+
+    for size in [*random.choices(range(len(content)), k=6), len(content)]:
+        path = changed(mover, content[:size])
+        written = await mover.write("jobs", path, repeated="skip", holds_last_line=True)
+        assert written.held_bytes == len(content[:size].rpartition(b"\n")[2])
+    assert await bodies(mover) == lines[:-1]
+
+    await mover.write("jobs", path, repeated="skip")
+    assert (await mover.write("jobs", path, repeated="skip", holds_last_line=True)).held_bytes == 0
+    assert await bodies(mover) == lines

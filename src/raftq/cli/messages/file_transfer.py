@@ -70,6 +70,12 @@ def _refuse_stream(_context: click.Context, _parameter: click.Parameter, file: P
     "regular export.  [refuse]",
 )
 @click.option(
+    "--last-line",
+    type=click.Choice(["hold", "send"]),
+    help="With --repeated skip, if the last line has no line end: hold it back, as for a log that is being written, "
+    "or send it, as for a finished download.  [send]",
+)
+@click.option(
     "--json-lines",
     is_flag=True,
     help="Each line is a message with its attributes, as `raftq read --json-lines` writes it.",
@@ -80,7 +86,15 @@ def _refuse_stream(_context: click.Context, _parameter: click.Parameter, file: P
     help="Send the bytes of each line without checking them, including a byte-order mark and the CR of a CRLF.",
 )
 def write(
-    queue: str, file: Path, again: bool, repeated: Repeated, json_lines: bool, as_is: bool, batch: int, timeout: float
+    queue: str,
+    file: Path,
+    again: bool,
+    repeated: Repeated,
+    last_line: str | None,
+    json_lines: bool,
+    as_is: bool,
+    batch: int,
+    timeout: float,
 ) -> None:
     """Write a file into a queue, one message per line.
 
@@ -96,11 +110,13 @@ def write(
         raise click.UsageError("--json-lines and --as-is exclude each other: leave one out")
     if again and repeated == "skip":
         raise click.UsageError("--again sends every line, and --repeated skip only the new ones: leave one out")
+    if last_line == "hold" and repeated != "skip":
+        raise click.UsageError("--last-line hold leaves a line to a later run, which needs --repeated skip: add that")
 
     form = "bytes" if as_is else file_checks.format_from_suffix(file)
     if json_lines:
         form = "messages"
-    options: dict[str, Any] = {"repeated": repeated}
+    options: dict[str, Any] = {"repeated": repeated, "holds_last_line": last_line == "hold"}
     if not as_is:
         options |= {"check": partial(file_checks.check, form=form), "is_text": file_checks.is_text(file)}
 
@@ -128,6 +144,10 @@ def write(
     elif written.queue_replaced:
         event = f"{queue} was purged, deleted or restored after {file} was written"
         echo(f"warning: {event}, and nothing was sent now: check whether its lines were processed", err=True)
+    if written.held_bytes:
+        echo(
+            f"held back the last line of {file}, which has no line end: if it is whole, use --last-line send", err=True
+        )
     if wants_json():
         print_json(written)
     elif written.already:

@@ -25,6 +25,7 @@ does not say whether it comes from the cache, so only a chunk that no earlier pr
 
 The sidecar of a finished run has the size and the digest of its file. A changed file that begins with those bytes may
 be a log that has grown, or a new export with the same lines. Only the user knows which, so `repeated` decides.
+The digests of the first lines tell a rotated log from a truncated copy, which must not replace that sidecar.
 """
 
 import asyncio
@@ -102,6 +103,8 @@ class WriteState(msgspec.Struct, kw_only=True):
     finished: bool = False
     #: SHA-256 of the whole file, which may change while its `FileIdentity` does not. Empty in old sidecars.
     digest: str = ""
+    #: See `SourceFile.head_digests`. Empty in old sidecars.
+    head_digests: list[str] = []
     #: The queue numbers in the ids of the messages: one for each partition, unless a purge has changed it.
     queue_numbers: frozenset[str] = frozenset()
 
@@ -124,6 +127,8 @@ class WriteResult(msgspec.Struct, frozen=True):
     queue_replaced: bool = False
     #: Number of lines at the start of the file that earlier runs had written. They are not counted in `lines`.
     skipped_lines: int = 0
+    #: Size of the last line, if it was held back because it has no line end.
+    held_bytes: int = 0
 
 
 class FileWriter:
@@ -132,6 +137,7 @@ class FileWriter:
     form: the format of the file's lines.
     is_text: move a `\\r` at the end of a line and a byte-order mark from the body into attributes.
     repeated: see `Repeated`. With "skip", the file may also grow during a run, and after an interrupted one.
+    holds_last_line: leave a last line without `\\n` to a later run. It needs `repeated="skip"`.
     check: validates the file before anything is sent. A generator that yields periodically, and raises FileRefused if
     the file must not be sent.
     progress: called with the number of bytes that are in the queue.
@@ -148,6 +154,7 @@ class FileWriter:
         form: LineFormat = "bytes",
         is_text: bool = False,
         repeated: Repeated = None,
+        holds_last_line: bool = False,
         check: Callable[[SourceFile], Iterator[None]] = lambda _: iter(()),
         save_seconds: float = SAVE_SECONDS,
         progress: Callable[[int], None] = lambda _: None,
@@ -161,6 +168,7 @@ class FileWriter:
         self._form = form
         self._is_text = is_text
         self._repeated = repeated
+        self._holds_last_line = holds_last_line
         self._check = check
         self._save_seconds = save_seconds
         self._progress = progress
@@ -189,9 +197,23 @@ class FileWriter:
             cluster = await self._client.cluster()
             with contextlib.closing(Sidecar(self.sidecar_path, WriteState)) as self._sidecar:
                 saved = self._sidecar.state
+                held_bytes = await self._hold_last_line(saved) if self._holds_last_line else 0
+
                 if saved is not None and not again and await self._has_grown_since_interruption(saved):
-                    return await self._run_on_grown_file(cluster, saved)
-                return await self._run(cluster, again)
+                    result = await self._run_on_grown_file(cluster, saved)
+                else:
+                    result = await self._run(cluster, again)
+                return msgspec.structs.replace(result, held_bytes=held_bytes)
+
+    async def _hold_last_line(self, saved: WriteState | None) -> int:
+        """Leave out a last line without `\\n`, unless the last run has included it. Return the number of its bytes."""
+        size = self._source.identity.size
+        end = await asyncio.to_thread(self._source.last_line_start)
+        if saved is not None and saved.file.size > end and await self._begins_with_file_of(saved):
+            end = saved.file.size
+
+        self._source.end_at(end)
+        return size - end
 
     async def _has_grown_since_interruption(self, saved: WriteState) -> bool:
         may_have_grown = self._repeated == "skip" and not saved.finished and saved.file != self._source.identity
@@ -235,6 +257,8 @@ class FileWriter:
         #: The finished run that a new run replaces, unless that is to be forgotten.
         self._last_run = self._sidecar.state if self._is_new and not again else None
         if state is None:
+            if (known_lines := self._lines_of_truncated_copy(cluster)) is not None:
+                return WriteResult(0, 0, skipped_lines=known_lines)
             offset = await self._first_offset(cluster)
             if not await self._run_check():
                 return WriteResult(0, 0, finished=False)
@@ -256,6 +280,24 @@ class FileWriter:
             state.lines, resumed_at, finished=is_finished, queue_replaced=is_replaced, skipped_lines=state.skipped_lines
         )
 
+    def _lines_of_truncated_copy(self, cluster: Cluster) -> int | None:
+        """Return the number of lines, if the file is a beginning of the last run. Raises FileRefused if in doubt."""
+        last = self._last_run
+        if last is None or self._repeated != "skip" or self._source.identity.size >= last.file.size:
+            return None
+
+        digests, is_whole_file = self._source.head_digests()
+        if any(new != old for new, old in zip(digests, last.head_digests, strict=False)):
+            return None
+        if last.cluster_id != cluster.cluster_id and not self._was_recovered(last, cluster):
+            return None
+
+        if is_whole_file and len(digests) <= len(last.head_digests):
+            return len(digests)
+        doubt = f"is shorter than the file that was written into {self._queue} earlier, and may be its beginning"
+        advice = "run the command again when the file is complete, or use --repeated send if its lines are new"
+        raise FileRefused(f"{self._path} {doubt}: {advice}")
+
     async def _first_offset(self, cluster: Cluster) -> int:
         """Return the offset at which a new run begins. Raises FileRefused if it would repeat lines unasked."""
         last = self._last_run
@@ -275,7 +317,7 @@ class FileWriter:
             raise FileRefused(f"{repetition}, but the last line was incomplete then: {advice}")
         if self._repeated is None:
             advice = "add --repeated skip to send only new lines, or --repeated send to send all"
-            raise FileRefused(f"{repetition}: {advice}")
+            raise FileRefused(f"{repetition}: {advice}. If a program still appends to it, also add --last-line hold")
         return offset
 
     def _is_work(self, size: int) -> bool:
@@ -383,6 +425,7 @@ class FileWriter:
             offset=offset,
             skipped_lines=last.skipped_lines + last.lines if last is not None and offset else 0,
             digest=self._digest,
+            head_digests=self._source.head_digests()[0],
             saved_at=time.time(),
         )
         self._first_new_batch = 0

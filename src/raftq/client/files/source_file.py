@@ -18,6 +18,8 @@ from raftq.client.errors import FileRefused
 _EDGE_BYTES = 64 * 1024
 _SCAN_BYTES = 1024 * 1024
 _BLOCK_BYTES = 1024 * 1024
+#: Number of lines that `SourceFile.head_digests` covers.
+HEAD_LINES_MAX = 100
 
 
 class Limits(msgspec.Struct, frozen=True, kw_only=True):
@@ -125,6 +127,24 @@ class SourceFile:
 
         following = self.read(offset, 2)
         return next((offset + len(end) for end in (b"\n", b"\r\n") if following.startswith(end)), None)
+
+    def last_line_start(self) -> int:
+        """Return the offset after the last `\\n`, or 0 if there is none."""
+        for offset in reversed(range(0, self.identity.size, _SCAN_BYTES)):
+            if (found := self.read(offset, _SCAN_BYTES).rfind(b"\n")) >= 0:
+                return offset + found + 1
+        return 0
+
+    def end_at(self, size: int) -> None:
+        """Treat the first `size` bytes as the whole file. It needs `may_grow`."""
+        self.identity = FileIdentity(size, self.identity.mtime_ns, self._edge_digest(size))
+
+    def head_digests(self) -> tuple[list[str], bool]:
+        """Return a digest of each of the first complete lines, and whether the file ends after them."""
+        head = self.read(0, _SCAN_BYTES)
+        *lines, rest = head.split(b"\n", HEAD_LINES_MAX)
+        digests = [hashlib.blake2b(line, digest_size=8).hexdigest() for line in lines]
+        return digests, not rest and len(head) == self.identity.size
 
     def line_number(self, offset: int) -> int:
         """Return the number of the line that starts at `offset`, counted from 1."""
