@@ -5,7 +5,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from raftq.api.http.request_schemas import Schema
+from raftq.api.http.request_schemas import MessageId, Schema
 from raftq.api.http.response_schemas import Count, ResponseStruct
 from raftq.requests import Id, Priority
 
@@ -20,6 +20,13 @@ class CopyQuery(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
     identity: Annotated[str, Meta(pattern="^[0-9a-f]{48}$", max_length=48)]
     priority: Priority = 0
+
+
+class CopyCheck(CopyQuery, forbid_unknown_fields=True, gc=False):
+    """Names a copy that a restore is about to enqueue, by the fields that it will have."""
+
+    original_id: MessageId | None = None
+    original_enqueued_at_ms: Annotated[int, Meta(ge=0)] = 0
 
 
 class RestoreRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -43,6 +50,8 @@ class RestoreRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     created: bool | None = None
     #: Only look up these copies, and change nothing. It needs `admin`. The response then has `found`.
     find: Annotated[list[CopyQuery], Meta(max_length=LOOKUP_COPIES_MAX)] = []
+    #: Like `find`, but ask whether a restore would leave out these copies.
+    check: Annotated[list[CopyCheck], Meta(max_length=LOOKUP_COPIES_MAX)] = []
 
 
 class RestorePartition(ResponseStruct):
@@ -58,7 +67,7 @@ class RestorePartition(ResponseStruct):
 class RestoreTarget(ResponseStruct):
     """The state of a target queue, which a restore checks to avoid duplicates."""
 
-    #: The partitions, or the queue itself. Empty if the queue does not exist, and in the response to `find`.
+    #: The partitions, or the queue itself. Empty if the queue does not exist, and in the response to a lookup.
     partitions: list[RestorePartition]
     #: The end of the request ids of pages that are sent to the queue's own name.
     suffix: str
@@ -74,7 +83,8 @@ class RestoreTarget(ResponseStruct):
     takes_repair: bool | UnsetType = UNSET
     #: If the request has `created`: whether a run of this restore is known to have created the queue.
     created: bool | UnsetType = UNSET
-    #: For each copy in `find`: whether it is still in the queue, neither cancelled nor replaced.
+    #: For each copy in `find`: whether it is still in the queue, neither cancelled nor replaced. For each in `check`:
+    #: whether the queue has got it from an earlier repair, or still has its original.
     found: list[bool] | UnsetType = UNSET
 
 

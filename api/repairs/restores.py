@@ -28,6 +28,7 @@ from raftq.api.request import auth
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import linearizable_view, require_queue
 from raftq.api.routes.messages import copies
+from raftq.queues.commands import Original
 from raftq.queues.views.view import View
 
 #: Number of restores that are remembered for each queue.
@@ -43,6 +44,8 @@ async def begin(ctx: RequestContext) -> Response:
     view = await linearizable_view(ctx)
     if request.find:
         return ctx.respond(_find(ctx, view, request))
+    if request.check:
+        return ctx.respond(_check(ctx, view, request))
     if request.stage == "end":
         return ctx.respond(await _end(ctx, view, request))
     return ctx.respond(await _Beginning(ctx, view, request).run())
@@ -59,6 +62,17 @@ async def identify(ctx: RequestContext) -> Response:
 def _find(ctx: RequestContext, view: View, request: RestoreRequest) -> RestoreTarget:
     auth.require(ctx, "admin", ctx.parameters[0])
     found = view.live_copies(ctx.queue, [(bytes.fromhex(item.identity), item.priority) for item in request.find])
+    return RestoreTarget([], "", False, [], found=found)
+
+
+def _check(ctx: RequestContext, view: View, request: RestoreRequest) -> RestoreTarget:
+    auth.require(ctx, "admin", ctx.parameters[0])
+    found = []
+    for index, item in enumerate(request.check):
+        original = Original(stored_ms=item.original_enqueued_at_ms)
+        if item.original_id is not None:
+            original.position = identifiers.checked_message_id(f"check[{index}].original_id", item.original_id)
+        found.append(view.is_restored(ctx.queue, bytes.fromhex(item.identity), original))
     return RestoreTarget([], "", False, [], found=found)
 
 

@@ -39,6 +39,7 @@ async def step(ctx: RequestContext) -> Response:
         auth.require(ctx, "produce", identifiers.queue_name(view.names(command.target)[-1]))
     _check_pauses(view, command)
     lost_keys = read_before_change(ctx, lambda view: view.next_lost_replace_keys(queue, command.target)) or []
+    paused = read_before_change(ctx, lambda view: view.next_paused_groups(queue, command.target)) or []
     try:
         reply, _ = await propose(ctx, command, replies.MessagesMoved, queue)
     except problems.Problem as problem:
@@ -65,6 +66,7 @@ async def step(ctx: RequestContext) -> Response:
             lost_replace_keys=sum(lost_keys[: reply.moved]),
             signals=signals,
             lost_signals=lost_signals,
+            paused_groups=sorted(set(paused[: reply.moved]) - {""}),
         )
     )
 

@@ -4,9 +4,12 @@
 
 import random
 
+import msgspec
 import pytest
 
 from raftq import NewMessage
+from raftq.api.http.request_schemas import Schema
+from raftq.api.request.context import RequestContext
 from raftq.queues import versions
 from raftq.queues.archive import recorder
 from raftq.queues.features import queue_moves
@@ -200,3 +203,82 @@ async def test_during_an_upgrade_a_move_says_that_it_leaves_out_pauses(site: Sit
 
     assert "pauses of groups may be left out" in (await site.repair("move")).out
     assert await drain(site, "new") == ["free", "suspect"]
+
+
+async def test_a_move_names_the_groups_that_it_pauses_and_how_to_resume_them_in_both_queues(site: Site) -> None:
+    await hold_suspect(site)
+    assert (await site.repair("move", "--json")).json["paused_groups"] == ["suspect"]
+    await send(site, "suspect")
+    assert (await site.repair("move", "--json")).json["paused_groups"] == []
+
+    await site.client.resume("new", group="suspect")
+    await send(site, "suspect")
+    out = (await site.repair("move")).out
+    assert "paused these groups in new, because they are paused in jobs: suspect" in out
+    assert all(f"{queue} --group suspect" in out for queue in ("new", "jobs")), out
+
+
+async def test_a_restore_pauses_a_resumed_group_again_before_it_adds_a_message_of_it(site: Site) -> None:
+    await hold_suspect(site)
+    site.back_up()
+    await site.repair("restore", "--as", "new")
+    await site.client.resume("new", group="suspect")
+    await site.client.purge_queue("new")
+
+    await site.repair("restore", "--as", "new", "--again")
+    assert await drain(site, "new") == ["free"]
+
+
+@pytest.mark.parametrize("has_run", [False, True])
+async def test_a_repeated_restore_leaves_a_resumed_group_alone(site: Site, has_run: bool) -> None:
+    await hold_suspect(site)
+    site.back_up()
+    await site.repair("restore", "--as", "new")
+    await site.client.resume("new", group="suspect")
+    if has_run:
+        await drain(site, "new")
+
+    report = (await site.repair("restore", "--as", "new", "--json")).json
+    assert (report["messages"], report["left_out"].keys() & {"kept_pause", "group_pause"}) == (0, set())
+    assert site.replica.stale().held_groups("default/new") == set()
+
+
+@pytest.mark.parametrize("seed", range(4))
+async def test_after_a_full_restore_add_pauses_exactly_the_groups_that_get_a_copy(
+    site: Site, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    rng = random.Random(seed)
+    groups = [f"g{number}" for number in range(4)]
+    await site.client.define_queue("jobs", LIMITED | {"partitions": 2 if seed % 2 else None})
+    messages = [(group, await site.send(group=group)) for group in groups * 2]
+    for group in groups:
+        await site.client.pause("jobs", group=group)
+    site.back_up()
+
+    status = site.replica.status
+    monkeypatch.setattr(site.replica, "status", lambda: msgspec.structs.replace(status(), cluster_id="other"))
+    for group in groups:
+        await site.client.resume("jobs", group=group)
+    for _, message_id in (lost := rng.sample(messages, seed)):
+        await site.client.delete_message("jobs", message_id)
+
+    await site.repair("restore")
+    assert site.replica.stale().held_groups("default/jobs") == {group for group, _ in lost}
+
+
+async def test_a_node_that_cannot_tell_which_copies_it_takes_gets_all_pauses(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    older_request = msgspec.defstruct("Older", [("id", str)], forbid_unknown_fields=True)
+    decode = RequestContext.decode
+
+    async def decode_as_older_node(ctx: RequestContext, schema: Schema):
+        request = await decode(ctx, schema)
+        return await decode(ctx, Schema(older_request)) if getattr(request, "check", None) else request
+
+    monkeypatch.setattr(RequestContext, "decode", decode_as_older_node)
+    await hold_suspect(site)
+    await site.client.define_queue("new", LIMITED)
+
+    assert (await fill_other_queue(site, "restore", "new")).code == 0
+    assert await drain(site, "new") == ["free"]

@@ -1055,6 +1055,8 @@ class MoveStep(Model, kw_only=True):
     signals: int | None = None
     #: Number of stored signals that were not copied: unreadable, refused with `partial`, or different in the target.
     lost_signals: int = 0
+    #: The groups that this step has paused in the target, because they are paused in the queue.
+    paused_groups: list[str] = []
 
 
 class Redrive(Model, kw_only=True):

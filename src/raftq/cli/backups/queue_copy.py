@@ -17,6 +17,7 @@ from raftq.api.repairs.decisions import KeyFacts, decide_keys
 from raftq.api.repairs.page_sender import Outgoing
 from raftq.api.repairs.queue_copy import CopyReport, DefinitionCopier, paginate, replace_key_warning
 from raftq.cli.backups import backup_age, restore_target
+from raftq.cli.backups.held_groups import HeldGroups
 from raftq.cli.backups.identified_pages import IdentifiedPages
 from raftq.cli.backups.positional_pages import PositionalPages
 from raftq.cli.backups.provenance import Provenance
@@ -70,6 +71,9 @@ class QueueCopier:
 
         self.report = RestoreReport()
         self._definition = DefinitionCopier(client, Refused, source, target, self.report)
+        self._held = HeldGroups(client, target, self._id, self._definition)
+        #: Whether the target existed before this run, and has `max_leased_per_group`.
+        self._may_have_resumed_groups = False
         self._has_warned_of_keys = False
 
     async def create(self, *, continues: bool) -> RestoreTarget:
@@ -111,6 +115,7 @@ class QueueCopier:
         existing = await self._client.read(f"/v1/queues/{name}", dict[str, Any])
         mode = "on" if self._source.archive_mode == "on" else (await self._client.archive_settings(name)).mode
         definition.report_differences(existing, mode)
+        self._may_have_resumed_groups = existing.get("max_leased_per_group") is not None
 
         keeps_partitions = existing.get("partitions") == self._source.info.partitions
         target = await self._begin(stats, has_created=False, keeps_partitions=keeps_partitions)
@@ -200,8 +205,12 @@ class QueueCopier:
             raise
 
     async def _copy_all(self, target: RestoreTarget, definition: DefinitionCopier) -> None:
+        held = await self._held_groups(target)
+        if self._may_have_resumed_groups and target.has_identities:
+            self._held.unpaused = held - self._source.stopped_groups
+
         # Unlike `definition`, this copier reports also for stranded messages.
-        await self._definition.copy_group_pauses(await self._held_groups(target))
+        await self._definition.copy_group_pauses(held - self._held.unpaused)
         await definition.copy_metadata()
         await self._copy_signals()
 
@@ -214,7 +223,8 @@ class QueueCopier:
 
         await definition.copy_subscriptions()
         await pages.finish()
-        definition.report_history()
+        self._definition.report_pauses(frozenset(), self._held.paused)
+        definition.report_history(self._held.unpaused)
 
     async def _held_groups(self, target: RestoreTarget) -> set[str]:
         """Return the groups whose pauses the target has never had. An operator may have ended the others since."""
@@ -291,6 +301,8 @@ class QueueCopier:
         self.report.batches.update(item.batch for item in page if item.batch is not None)
         self._note_chains(outgoing)
         self._warn_of_keys(target, outgoing)
+        await self._held.pause_for(outgoing)
+
         before = self.report.messages
         try:
             await pages.send(page, outgoing, page_id, partition)

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from raftq.client.models import MoveStep
 
 _AGAIN = "run the same command again, which moves no message twice"
+_GROUPS_NAMED_MAX = 100
 _LEFT_OUT = (
     "Left out: ids and enqueue times (retention starts again), leases (their messages are ready), dedup ids, timed "
     "pauses of groups, and the failure counts of messages that did not wait for a retry. Counters, redrives and the "
@@ -51,6 +52,8 @@ class _Report(msgspec.Struct):
     #: Always false. It is part of the JSON output, which scripts read.
     leaves_signals: bool = False
     unreadable: list[str] = []
+    #: The groups that this run has paused in the target.
+    paused_groups: list[str] = []
     next_steps: list[str] = []
 
 
@@ -104,6 +107,8 @@ async def _move(client: AsyncClient, report: _Report) -> None:
                 )
         queue = report.queue
         to = report.to
+        if report.paused_groups:
+            report.next_steps.append(_resume_step(report, is_quarantined=step.quarantined))
         report.next_steps += await _next_steps(client, queue, to)
         if step.quarantined and not step.unreadable:
             report.next_steps += [
@@ -125,10 +130,22 @@ async def _finish(client: AsyncClient, report: _Report, queue: str, step: MoveSt
             report.lost_replace_keys += step.lost_replace_keys
             report.signals += step.signals or 0
             report.lost_signals += step.lost_signals
+            report.paused_groups += step.paused_groups
             show(moved, moved + step.left)
             if step.done:
                 return moved, step
             step = await client.move_messages(queue, to=report.to, partial=report.partial)
+
+
+def _resume_step(report: _Report, *, is_quarantined: bool) -> str:
+    group = report.paused_groups[0] if len(report.paused_groups) == 1 else "KEY"
+    in_target = suggest("queues resume", report.to, group=group)
+    if is_quarantined:
+        return f"When a paused group may run: {in_target}"
+
+    in_source = suggest("queues resume", report.queue, group=group)
+    advice = "When a paused group may run, resume it in both queues, or a repeated move pauses it again"
+    return f"{advice}: {in_target}, and {in_source}"
 
 
 async def _next_steps(client: AsyncClient, queue: str, to: str) -> list[str]:
@@ -211,6 +228,10 @@ def _lines(report: _Report) -> Iterator[str]:
     yield f"moved {format_count(report.moved)} from {report.queue} to {report.to}"
     if report.moved_from_holding_queue:
         yield f"moved {report.moved_from_holding_queue:,} more, which had arrived during the quarantine"
+    if groups := report.paused_groups:
+        more = f", and {len(groups) - _GROUPS_NAMED_MAX:,} more" if len(groups) > _GROUPS_NAMED_MAX else ""
+        names = ", ".join(groups[:_GROUPS_NAMED_MAX])
+        yield f"paused these groups in {report.to}, because they are paused in {report.queue}: {names}{more}"
     yield from copied_signals_lines(report.signals)
     if report.lost_signals:
         reasons = "refused or unreadable" if report.partial else "unreadable"

@@ -211,6 +211,12 @@ def _validate(state: State, command: EnqueueCopies) -> Refused | None:
     return message_options.validate_command(state, command, are_copies=True)
 
 
+def _stored_ms(state: State, position: MessagePosition) -> int | None:
+    """Return when the message was stored, or None if the message is gone."""
+    live = state.blocks.find_live(*position)
+    return None if live is None else state.blocks.block_of(position[0], live).enqueued_at_ms
+
+
 def _is_obsolete(state: State, position: MessagePosition) -> bool:
     """Return whether a live message was cancelled or replaced, so that it is never delivered again."""
     job = state.component(Results).find(position)
@@ -357,13 +363,7 @@ class _Plan:
 
         self._state.blocks.close(queue_number)  # another partition may have buffered messages
         position = queue_number, priority, number
-        return self._stored_ms(position) == copy.original.stored_ms and not _is_obsolete(self._state, position)
-
-    def _stored_ms(self, position: MessagePosition) -> int | None:
-        """Return when the message was stored, or None if the message is gone."""
-        blocks = self._state.blocks
-        live = blocks.find_live(*position)
-        return None if live is None else blocks.block_of(position[0], live).enqueued_at_ms
+        return _stored_ms(self._state, position) == copy.original.stored_ms and not _is_obsolete(self._state, position)
 
     def _reserve_id(self, copy: _Copy, dedup_id: str) -> bool:
         """Return whether the copy may keep an id that no stored message holds."""
@@ -403,7 +403,7 @@ class _Plan:
         if is_purged or unique_jobs.until_of(dedup_id) is not None or first_ms >= holder.expires_ms:
             return False
         position = self.queue.number, holder.priority, holder.number
-        if self._is_restore and (self._stored_ms(position) is None or _is_obsolete(self._state, position)):
+        if self._is_restore and (_stored_ms(self._state, position) is None or _is_obsolete(self._state, position)):
             return False
         return abs(self._first_ms(holder) - first_ms) < self.queue.settings.dedup_window_ms
 
@@ -411,7 +411,7 @@ class _Plan:
         """For a finished message, return the latest possible time: the window may have changed since it was sent."""
         if (origin := self._origins.find(holder.number)) is not None:
             return origin[1]
-        stored_ms = self._stored_ms((self.queue.number, holder.priority, holder.number))
+        stored_ms = _stored_ms(self._state, (self.queue.number, holder.priority, holder.number))
         return self._meta.wall_ms if stored_ms is None else stored_ms
 
     def apply(self) -> None:
@@ -454,6 +454,19 @@ class OriginReads(Reads):
         """Return whether the queue has got a copy of this original."""
         owners = [copy_records.owner_of(self._state, queue) for queue in self._queue_records(key)[:1]]
         return any(copy_records.find(self._state, owner, identity) for owner in owners)
+
+    def is_restored(self, key: str, identity: bytes, original: Original) -> bool:
+        """Return whether a restore leaves out this copy, for an earlier copy or because the queue has the original."""
+        state = self._state
+        queues = self._queue_records(key)
+        outcome = copy_records.find(state, copy_records.owner_of(state, queues[0]), identity) if queues else None
+        if outcome and outcome not in (DUPLICATE, PRESENT):
+            return True
+
+        position = original.position
+        if position is None or all(queue.number != position[0] for queue in queues):
+            return False
+        return _stored_ms(state, position) == original.stored_ms and not _is_obsolete(state, position)
 
     def live_copies(self, key: str, copies: list[tuple[bytes, int]]) -> list[bool]:
         """Return for each (identity, priority) whether the queue still has that copy, and will deliver it."""

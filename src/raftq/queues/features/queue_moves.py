@@ -241,7 +241,7 @@ def _check_pauses(state: State, meta: Meta, command: MoveMessages, queues: list[
     if queue is None or not any(group_pauses.paused_groups(state, queue)):
         return None
 
-    for copy in _read_next(state, meta, queue, find(state, queue) or MoveRecord(command.target)):
+    for copy in read_next(state, meta.wall_ms, queue, find(state, queue) or MoveRecord(command.target)):
         group = message_format.group_of(copy.message.data)
         if group_pauses.is_held(state, queue, group):
             return cannot_pause(command, group.decode())
@@ -347,10 +347,10 @@ def store_copy(
         state.hooks.flush()
 
 
-def _read_next(state: State, meta: Meta, queue: QueueRecord, record: MoveRecord) -> list[MessageCopy]:
+def read_next(state: State, now_ms: int, queue: QueueRecord, record: MoveRecord) -> list[MessageCopy]:
     """Return the messages of the next step, and advance the record's cursor past them."""
     copies: list[MessageCopy] = []
-    stored = CopyReads(state).stored_messages(queue, record.next_number, meta.wall_ms)
+    stored = CopyReads(state).stored_messages(queue, record.next_number, now_ms)
     size = 0
     count_max = step_messages_max(state.cluster.version)
     for count, (position, copy) in enumerate(stored):
@@ -383,7 +383,7 @@ class _Step:
         state = self._state
         queue = self._queue
         record = find(state, queue) or MoveRecord(named_target)
-        copies = _read_next(state, self._meta, queue, record)
+        copies = read_next(state, self._meta.wall_ms, queue, record)
         for copy in copies:
             self._move(copy)
         reply.moved = len(copies)

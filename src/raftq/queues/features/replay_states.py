@@ -14,6 +14,7 @@ import msgspec
 from raftq.queues import keys, message_format, versions
 from raftq.queues.command_base import Effect, QueueCommand, Reply, RequestKey, handles
 from raftq.queues.features import copy_records, queue_moves
+from raftq.queues.features.groups import group_pauses
 from raftq.queues.features.queue_export import CopyReads
 from raftq.queues.features.replace_keys import ReplaceKeys
 from raftq.queues.reads import Reads
@@ -85,6 +86,26 @@ class ReplayReads(Reads):
             if size >= queue_moves.STEP_BYTES_MAX:
                 break
         return found
+
+    def next_paused_groups(self, key: str, target: str) -> list[str]:
+        """Return for each message that the next step of a move takes the group that it pauses in the target, or ""."""
+        state = self._state
+        source = next((queue for queue in self._queue_records(key) if queue_moves.has_work(state, queue)), None)
+        is_upgraded = state.cluster.version >= versions.MOVED_GROUP_PAUSES
+        if source is None or not is_upgraded or not any(group_pauses.paused_groups(state, source)):
+            return []
+
+        targets = self._queue_records(target)
+
+        def is_paused_anew(group: bytes) -> bool:
+            is_held = group_pauses.is_held(state, source, group)
+            return is_held and not any(group_pauses.is_held(state, queue, group) for queue in targets)
+
+        record = queue_moves.find(state, source) or queue_moves.MoveRecord(target)
+        copies = queue_moves.read_next(state, 0, source, record)
+        groups = [message_format.group_of(copy.message.data) for copy in copies]
+        paused = set(filter(is_paused_anew, dict.fromkeys(groups)))
+        return [group.decode() if group in paused else "" for group in groups]
 
     def queues_with_recent_key(self, key: str, replace_key: str, since_ms: int) -> list[int]:
         """Return the numbers of the queue or partitions whose message with this key was stored since that time."""
