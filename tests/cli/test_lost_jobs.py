@@ -4,6 +4,7 @@
 
 import itertools
 import random
+import re
 import shlex
 from contextlib import nullcontext
 from types import SimpleNamespace
@@ -14,7 +15,7 @@ import pytest
 from raftq import AsyncClient, NewMessage
 from raftq.api.http import identifiers
 from raftq.api.repairs import queue_copy, restore_pages
-from raftq.cli.backups import backup_age, identified_pages, restore_queue
+from raftq.cli.backups import backup_age, full_restore, identified_pages, restore_queue
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.offline.restore import incarnation_entry
 from raftq.queues import commands, message_format, versions
@@ -481,3 +482,35 @@ async def test_a_cancelled_message_that_is_still_leased_keeps_no_copy_from_its_k
     assert bodies(site) == [1]
     await send(site, 3, replace_key="price")
     assert bodies(site) == [3]
+
+
+@pytest.mark.parametrize("seed", range(6))
+async def test_the_advised_steps_after_the_restore_of_an_old_backup_keep_each_job_once(site, monkeypatch, seed):
+    rand = random.Random(seed)
+    await site.client.define_queue("jobs", {"retention_seconds": 40})
+    await send(site, 0)
+    await site.client.nack("jobs", [(await site.client.lease("jobs"))[0].receipt], delay_seconds=90)
+    for body in range(1, 5):
+        await send(site, body)
+        site.replica.clock_ms += rand.randint(1, 9) * 1000
+    site.back_up()
+
+    rename_cluster(site, monkeypatch)
+    site.replica.clock_ms += rand.randint(20, 40) * 1000
+    site.cluster.expire()
+
+    for command in re.findall(r"^  raftq (.*)", full_restore.IF_STARTED, re.MULTILINE):
+        words = [{"NAME": "jobs", "FILE": str(BACKUP)}.get(word, word) for word in command.split()]
+        assert (await site.raftq(*words)).code == 0
+    for _ in range(2):
+        site.replica.clock_ms += 86_400_000
+        site.cluster.expire()
+    assert sorted(bodies(site)) == list(range(5))
+
+
+@pytest.mark.parametrize("retention_seconds", [None, 40])
+async def test_add_says_if_a_retention_still_applies_to_the_messages_that_it_skips(site, retention_seconds):
+    await site.client.define_queue("jobs", {"retention_seconds": retention_seconds})
+    await send(site, 1)
+    site.back_up()
+    assert ("These keep their age" in (await site.repair("restore")).out) == bool(retention_seconds)

@@ -43,7 +43,6 @@ def test_a_revoked_token_never_writes_to_a_restored_cluster(tmp_path):
 
         with Client(site.urls, token=admin) as client:
             wait_until(lambda: not client.stats("mails")["ready"], 60, "the discard")
-            client.change_queue("mails", {"retention_seconds": 3600})
             [add] = [block.text for block in of(ROOT / "docs/operating/backups.md") if "--add" in block.text]
             site.run(add + add.replace("mails", "orders"))
 

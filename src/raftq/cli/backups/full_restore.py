@@ -17,6 +17,14 @@ from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.offline import restore
 from raftq.storage.snapshot import SnapshotHead
 
+#: `--add` skips the messages that a queue still has, so only a longer retention keeps those.
+IF_STARTED = """\
+If it has started, run both commands for each queue, before workers connect: --add also returns finished jobs.
+  raftq queues set NAME --retention-seconds 3650d
+  raftq restore FILE --queue NAME --add
+Keep that retention until the old messages are done. If they became dead letters, redrive them instead of --add.\
+"""
+
 
 def restore_node(file: Path, mode: NodeRestore) -> None:
     """Raises Fatal."""
@@ -97,8 +105,5 @@ def _verify(file: Path, start: ClusterStart, *, at_ms: int | None) -> tuple[Snap
         echo("Warning: these messages are past their retention when the new cluster starts, or within an hour:")
         echo("\n".join(lines))
         echo(f"To keep them, do not start this cluster. Restore into empty folders again, with {flags}.")
-        echo(
-            "If it has started, raftq restore FILE --queue NAME --add returns the discarded ones. "
-            "Run that before workers connect, because it also returns the jobs that they have finished."
-        )
+        echo(IF_STARTED)
     return head, tokens.lines(start.revoked, now_ms)

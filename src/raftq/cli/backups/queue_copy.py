@@ -116,6 +116,7 @@ class QueueCopier:
         mode = "on" if self._source.archive_mode == "on" else (await self._client.archive_settings(name)).mode
         definition.report_differences(existing, mode)
         self._may_have_resumed_groups = existing.get("max_leased_per_group") is not None
+        self.report.has_retention = bool(existing["retention_seconds"] or existing.get("inherited_retention_seconds"))
 
         keeps_partitions = existing.get("partitions") == self._source.info.partitions
         target = await self._begin(stats, has_created=False, keeps_partitions=keeps_partitions)

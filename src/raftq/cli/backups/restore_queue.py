@@ -104,9 +104,14 @@ def _advice_for_looking(file_name: str) -> str:
     return f"To only look into the backup, restore it as a separate cluster: {command}"
 
 
-def _skipped_lines(report: CopyReport, target: str) -> Iterator[str]:
+def _skipped_lines(report: RestoreReport, target: str) -> Iterator[str]:
     if report.still_present:
         yield f"skipped {format_count(report.still_present)} that {target} still has"
+    if report.still_present and report.has_retention:
+        yield (
+            f"These keep their age, so if the retention of {target} would end them too early, lengthen it now: "
+            f"{suggest('queues set', target, retention_seconds='3650d')}"
+        )
     if count := _live_earlier_copies(report):
         yield f"skipped {format_count(count)} that {target} still has from an earlier restore, undo or replay"
 

@@ -14,5 +14,7 @@ class RestoreReport(CopyReport):
     superseded: int = 0
     #: The keys of the batches whose parts this run has sent.
     batches: set[str] = set()  # noqa: RUF012 - msgspec copies the default
+    #: Whether the target existed, and has a retention of its own or from its source.
+    has_retention: bool = False
     #: Whether a message that this run has sent has later steps.
     has_later_steps: bool = False
