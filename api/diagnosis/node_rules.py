@@ -236,7 +236,10 @@ def _silent_node_cause(status: Status, peer: PeerStatus, seconds: float, now_ms:
         stopped = f". {describe_handshake_failure(peer.id, failure)}"
         advice = HANDSHAKE_ADVICE
         if OTHER_BACKUP in failure:
-            advice = f"Restore `{peer.id}` from the backup of the other nodes, or replace its data folder."
+            advice = (
+                f"Restore `{peer.id}` from the backup of the other nodes, with the same options. First stop it, "
+                "because it may accept revoked tokens, and move its data folder aside. Do not replace the node."
+            )
     return make_finding(
         "silent-node",
         None,

@@ -152,6 +152,7 @@ def test_a_node_from_another_backup_is_to_be_restored_again() -> None:
     [found] = node_rules.find(status(peer("n2"), peer("n3", 12.0)), NOW_MS, failures)
     assert failures["n3"] in found.cause.text
     assert found.cause.help.startswith("Restore `n3` from the backup of the other nodes")
+    assert found.cause.help.endswith("Do not replace the node.")
     alone = status(peer("n2", 12.0), peer("n3", 12.0), leader=None, leaderless_seconds=12.0)
     [found] = node_rules.find(alone, NOW_MS, failures)
     assert "from the same backup" in found.cause.help

@@ -133,3 +133,16 @@ def test_a_restore_can_both_revoke_a_token_and_reset_the_clock(tmp_path: Path) -
     earlier_ms = backup.wall_ms - 3_600_000
     done = restore.restore_node(file, tmp_path / "new", **node, wall_ms=earlier_ms, resets_clock=True, revoked=[LEAKED])
     assert ("clock reset" in done.identity, stored_token_ids(tmp_path / "new")) == (True, {SHOP})
+
+
+@pytest.mark.parametrize(("revoked", "warns"), [([SHOP], False), ([NEWER], False), ([SHOP, LEAKED], True)])
+def test_a_restore_warns_if_it_revokes_the_last_admin_token(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], revoked: list[str], warns: bool
+) -> None:
+    backup = Driver()
+    narrow = CreateToken(NEWER, b"d" * 32, "narrow", "shop", [Grant("admin", "*")])
+    backup.together(token(SHOP), token(LEAKED), token(EXPIRED, expires_ms=backup.wall_ms + 1), narrow)
+    file = write_backup(backup, tmp_path)
+
+    assert run(["restore", str(file), "--data", str(tmp_path / "new"), *NODE, f"--revoke={','.join(revoked)}"]) == 0
+    assert ("no admin token stays valid" in capsys.readouterr().out) == warns

@@ -2,8 +2,13 @@
 
 from collections.abc import Set as AbstractSet
 
+from raftq.api.request import grants
 from raftq.cli.backups.table_scan import TableScan
 from raftq.queues.features.tokens import TOKENS, TokenRecord, decode_token
+
+
+def _manages_tokens(token: TokenRecord) -> bool:
+    return token.namespace == grants.ALL and grants.covers_all(token, "admin")
 
 
 class BackupTokens:
@@ -32,5 +37,12 @@ class BackupTokens:
             lines.append(
                 "If one was revoked after the backup, restore into empty folders again, with --revoke ID. "
                 "If the cluster has started, revoke that token at once."
+            )
+
+        admins = {token.id for token in unexpired if _manages_tokens(token)}
+        if admins and admins <= revoked:
+            lines.append(
+                "Warning: no admin token stays valid, so nobody can create a token. When the cluster runs, follow "
+                '"Recover a lost admin token" in the manual, which needs root access to one node.'
             )
         return lines
