@@ -14,6 +14,7 @@ from raftq.api.request.context import RequestContext
 from raftq.api.request.moved_jobs import may_read
 from raftq.api.request.reads import bool_parameter, requested_view, require_queue
 from raftq.api.routes.messages import bulk_job_status, job_status
+from raftq.api.routes.messages.lease_search import SharedLeaseScan
 from raftq.api.routes.messages.message_search import run_scan
 from raftq.queues.features.external_ids import NamedJob
 from raftq.queues.records import MessagePosition
@@ -75,7 +76,8 @@ async def find_many(ctx: RequestContext) -> Response:
     external_ids = _external_ids(ctx)
     require_queue(await requested_view(ctx), ctx.queue)
 
-    statuses = await bulk_job_status.read_page(ctx, external_ids, partial(_newest_status, ctx, omit_body=True))
+    read_status = partial(_newest_status, ctx, omit_body=True, leases=SharedLeaseScan(ctx))
+    statuses = await bulk_job_status.read_page(ctx, external_ids, read_status)
     return ctx.respond(ExternalIdStatuses(statuses))
 
 
@@ -92,7 +94,9 @@ def _external_ids(ctx: RequestContext) -> list[str]:
     return [identifiers.checked_id(f"query.external_ids[{index}]", text) for index, text in enumerate(external_ids)]
 
 
-async def _newest_status(ctx: RequestContext, external_id: str, *, omit_body: bool = False) -> MessageStatus | None:
+async def _newest_status(
+    ctx: RequestContext, external_id: str, *, omit_body: bool = False, leases: SharedLeaseScan | None = None
+) -> MessageStatus | None:
     """Return None if the id or the queue is unknown. Raises Problem 429."""
     for _ in range(_LOOKUPS_MAX):
         view = ctx.node.replica.stale()
@@ -101,7 +105,7 @@ async def _newest_status(ctx: RequestContext, external_id: str, *, omit_body: bo
 
         position = found[0].position
         key = view.partition(ctx.queue, position[0])
-        if status := await job_status.current_status(ctx, key, position, omit_body=omit_body):
+        if status := await job_status.current_status(ctx, key, position, omit_body=omit_body, leases=leases):
             return status
     raise problems.Problem("overloaded", "The job keeps moving. Retry.", retry_after=1)
 

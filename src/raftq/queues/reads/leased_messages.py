@@ -1,5 +1,6 @@
 """Read-only queries about leases, the workers that hold them, and their messages."""
 
+from collections.abc import Iterator
 from heapq import merge
 from typing import NamedTuple
 
@@ -23,6 +24,14 @@ class LeasedMessage(NamedTuple):
     lease_id: int
     slot: int
     message: PeekedMessage
+
+
+class LeasedRun(NamedTuple):
+    """Messages with consecutive sequence numbers that one lease has delivered. They may have been settled since."""
+
+    lease_id: int
+    priority: int
+    numbers: range
 
 
 class LeaseReads(BaseReads):
@@ -88,6 +97,27 @@ class LeaseReads(BaseReads):
                     break
         return found
 
+    def leased_runs(self, queue_number: int, below: int) -> tuple[list[LeasedRun], int | None]:
+        """Return the runs of a limited number of leases with ids below `below`, the newest lease first.
+
+        Also return the value of `below` with which to continue the scan, or None if it is complete.
+        """
+        runs: list[LeasedRun] = []
+        for lease_id, lease, ends_step in self._newest_leases(queue_number, below, 0):
+            runs += [LeasedRun(lease_id, run.priority, range(run.first, run.first + run.count)) for run in lease.ranges]
+            if ends_step:
+                return runs, lease_id
+        return runs, None
+
+    def _newest_leases(self, queue_number: int, below: int, above: int) -> Iterator[tuple[int, LeaseRecord, bool]]:
+        """Yield (id, record, whether the caller has now read enough for one call) for the leases between two ids."""
+        low = keys.lease(queue_number, above + 1)
+        high = keys.lease(queue_number, below)
+        size = 0
+        for seen, (key, value) in enumerate(self._state.txn.scan(low, high, reverse=True), 1):
+            size += len(value)
+            yield keys.lease_of(key), records.decode_lease(value), seen >= LEASES_SCANNED_MAX or size > LEASES_BYTES_MAX
+
     def _leased_page(
         self, queue: QueueRecord, limit: int, bytes_max: int, first_lease: int, first_slot: int
     ) -> tuple[list[LeasedMessage], str | None]:
@@ -112,29 +142,24 @@ class LeaseReads(BaseReads):
         return found, None
 
     def _leased_message(
-        self, queue: QueueRecord, priority: int, number: int, below: int
+        self, queue: QueueRecord, priority: int, number: int, below: int, above: int
     ) -> tuple[PeekedMessage | None, int | None]:
         """Find a message that is neither ready nor delayed, and so must be leased or gone.
 
-        Only a limited number of leases with ids below `below` are scanned. Return (message or None, value of `below`
-        with which to continue the scan or None if it is complete).
+        Only a limited number of leases with ids between `above` and `below` are scanned. Return (message or None, value
+        of `below` with which to continue the scan or None if it is complete).
         """
         message_range = self._state.blocks.find_live(queue.number, priority, number)
         if message_range is None:
             return None, None
         unknown = self._leased_without_lease(queue, message_range, number)
-        low = keys.queue_prefix(keys.LEASE, queue.number)
-        high = keys.lease(queue.number, below)
         # Scan the newest lease first, because a recent lease probably holds the message.
-        size = 0
-        for seen, (key, value) in enumerate(self._state.txn.scan(low, high, reverse=True), 1):
-            lease = records.decode_lease(value)
+        for lease_id, lease, ends_step in self._newest_leases(queue.number, below, above):
             found = _find_slot(lease, priority, number)
             if found is not None:
                 return self._leased(queue, lease, *found, number), None
-            size += len(value)
-            if seen >= LEASES_SCANNED_MAX or size > LEASES_BYTES_MAX:
-                return unknown, keys.lease_of(key)
+            if ends_step:
+                return unknown, lease_id
         return unknown, None
 
     def _leased(

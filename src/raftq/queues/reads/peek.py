@@ -120,18 +120,20 @@ class PeekReads(WaitingReads, LeaseReads):
         return self.search(key, priority, number)[0]
 
     def search(
-        self, key: str, priority: int, number: int, below: int = keys.NUMBER_MAX
+        self, key: str, priority: int, number: int, below: int = keys.NUMBER_MAX, above: int = 0
     ) -> tuple[PeekedMessage | None, int | None]:
         """Search for one live message, and return (message or None, continuation).
 
         One call scans a limited number of leases. If an older lease may hold the message, the continuation is the id of
-        the last lease scanned: pass it as `below` to search on.
+        the last lease scanned: pass it as `below` to search on. Leases with ids up to `above` are not scanned.
         """
         queue = self._state.queues.get(key)
         if queue is None or not 0 <= priority <= keys.PRIORITY_MAX or not 0 < number < keys.NUMBER_MAX:
             return None, None
         found = self.waiting(queue, priority, number)
-        return (found.read(), None) if found is not None else self._leased_message(queue, priority, number, below)
+        if found is not None:
+            return found.read(), None
+        return self._leased_message(queue, priority, number, below, above)
 
     def is_live(self, position: MessagePosition) -> bool:
         """Return whether the message is still in its queue, in any state."""
