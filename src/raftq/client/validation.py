@@ -82,6 +82,13 @@ def check_seconds(**values: Any) -> None:
             raise ValueError(f"{name} must be a number of seconds, 0 or more, not {value!r}")
 
 
+def check_wait(wait_seconds: Any) -> None:
+    """Like `check_seconds`, for a wait that does not accept None."""
+    if wait_seconds is None:
+        raise TypeError("wait_seconds must be a number of seconds, not None: pass math.inf to wait without a limit")
+    check_seconds(wait_seconds=wait_seconds)
+
+
 def check_eta(eta: Any, delay_seconds: float | None) -> None:
     """Raises TypeError if `eta` is not a datetime, and ValueError if it has no time zone or is combined
     with a delay.

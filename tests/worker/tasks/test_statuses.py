@@ -194,3 +194,8 @@ def test_the_recorder_lists_what_it_shows_for_single_jobs():
         *listed, odd = client.jobs("urgent", [*(job.id for job in jobs), "7,8"])
         assert listed == [structs.replace(job.status(), body=None, attributes={}) for job in jobs]
         assert odd.state == "unknown"
+
+
+def test_a_list_needs_a_number_of_seconds_to_wait():
+    with Recorder(), Client() as client, pytest.raises(TypeError, match=r"wait_seconds .* not None"):
+        client.jobs("exports", ["1-0-1"], wait_seconds=None)

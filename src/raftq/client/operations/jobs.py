@@ -30,7 +30,7 @@ from raftq.client.operations.base import BaseOperations, Consistency, message_pa
 from raftq.client.operations.job_reads import JobReads
 from raftq.client.producing.batches import wait_for_completion, wait_for_jobs
 from raftq.client.producing.watch import Watch
-from raftq.client.validation import check_eta, check_seconds, read_ids
+from raftq.client.validation import check_eta, check_wait, read_ids
 from raftq.requests import EXTERNAL_IDS_MAX, DedupUntil
 
 if TYPE_CHECKING:
@@ -194,7 +194,7 @@ class JobOperations(BaseOperations):
             NotFound: The queue does not exist.
         """
         ids = await read_ids(ids)
-        check_seconds(wait_seconds=wait_seconds)
+        check_wait(wait_seconds)
         deadline = time.monotonic() + wait_seconds
         try:
             jobs = await wait_for_jobs(self._exchange, queue_path(queue, "/jobs"), ids, wait_seconds, "&details=true")

@@ -31,7 +31,7 @@ from raftq.client.models import (
     following,
 )
 from raftq.client.producing.watch import Watch
-from raftq.client.validation import check_seconds, queue_name
+from raftq.client.validation import check_wait, queue_name
 
 #: Maximum duration of one long poll for the completion of a message or a batch.
 WAIT_SECONDS = 20.0
@@ -220,7 +220,7 @@ async def wait_for_completion[E: (Job, BatchState)](
     exchange: SendRequest, path: str, kind: type[E], wait_seconds: float, query: str = ""
 ) -> E:
     """Long-poll a message or a batch until it has completed or `wait_seconds` have passed, and return its state."""
-    check_seconds(wait_seconds=wait_seconds)
+    check_wait(wait_seconds)
     deadline = monotonic() + wait_seconds
     while True:  # poll again if needed: a node that is shutting down responds early
         found = await long_poll(exchange, path, kind, min(max(deadline - monotonic(), 0.0), WAIT_SECONDS), query)
@@ -235,7 +235,7 @@ async def wait_for_jobs(
 
     `query` has further parameters, each with a leading `&`.
     """
-    check_seconds(wait_seconds=wait_seconds)
+    check_wait(wait_seconds)
     deadline = monotonic() + wait_seconds
     texts = [each.decode(errors="replace") if isinstance(each, bytes) else each for each in ids]  # as from Redis
     found = {text: Job(id=text, state="unknown") for text in texts if not _MESSAGE_ID.fullmatch(text)}
