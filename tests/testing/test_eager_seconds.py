@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftq import Client, RetryLater, Worker, current_delivery
+from raftq import AsyncClient, Client, RetryLater, Worker, current_delivery
 from raftq.testing import Recorder
 
 worker = Worker()
@@ -108,3 +108,38 @@ def test_delayed_parts_do_not_fail_the_batch_that_the_test_is_filling():
 def test_bad_seconds_are_refused_at_once(options, error):
     with pytest.raises(error, match="seconds"):
         Recorder(**options)
+
+
+@worker.handler("eager-plain", result_seconds=60)
+def plain(name: str):
+    done.append(name)
+
+
+async def enqueue_at_the_edge():
+    """Return a job that is due in 50 seconds, and one that is due much later."""
+    jobs = [await note.using(delay_seconds=seconds).aenqueue(seconds) for seconds in (100, 9000, 50)]
+    assert done == [50]
+    return jobs[:2]
+
+
+async def test_the_enqueue_of_a_handler_lets_time_pass():
+    with Recorder(run=worker, seconds=60):
+        await enqueue_at_the_edge()
+        await plain.aenqueue("now")
+    assert done == [50, "now", 100]
+
+
+async def test_changing_a_job_lets_no_time_pass():
+    with Recorder(run=worker, seconds=60):
+        _, last = await enqueue_at_the_edge()
+        await last.areschedule(delay_seconds=8000)
+        assert await last.acancel()
+    assert done == [50]
+
+
+async def test_a_read_after_the_enqueue_of_a_plain_client_lets_no_time_pass():
+    with Recorder(run=worker, seconds=60):
+        late, _ = await enqueue_at_the_edge()
+        async with AsyncClient() as client:
+            await client.queue("other").enqueue(1)
+        assert [(await late.astatus()).state for _ in range(2)] == ["delayed"] * 2

@@ -4,9 +4,11 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any
 from unittest.mock import patch
 
+from raftq.worker.enqueuing.submission import Submission
 from raftq.worker.enqueuing.worker_client import WorkerClient
 
 #: The methods that send a request or store a message, without any patch. They return False if they have done neither.
@@ -15,29 +17,43 @@ _METHODS = {
     for name in ("with_client", "with_client_blocking", "store_in_transaction", "astore_in_transaction")
 }
 
+#: Runs the jobs that are due within the given seconds, or with None all jobs.
+type _Work = Callable[[float | None], Awaitable[None]]
 
-def eager_patches(work: Callable[[], Awaitable[None]] | None) -> list[Any]:
-    """Return the patches that call `work` after each request. Without `work`, they suspend an outer recorder's."""
+
+def eager_patches(work: _Work | None, seconds: float | None) -> list[Any]:
+    """Return the patches that call `work` after each request. Without `work`, they suspend an outer recorder's.
+
+    Only an enqueue lets up to `seconds` pass.
+    """
     return [
-        patch.object(WorkerClient, name, method if work is None else _followed_by(work, method))
+        patch.object(WorkerClient, name, method if work is None else _followed_by(work, seconds, method))
         for name, method in _METHODS.items()
     ]
 
 
-def _followed_by(work: Callable[[], Awaitable[None]], method: Callable[..., Any]) -> Callable[..., Any]:
-    async def send(*arguments: Any) -> Any:
-        response = await method(*arguments)
+def _followed_by(work: _Work, seconds: float | None, method: Callable[..., Any]) -> Callable[..., Any]:
+    def work_after(request: object) -> Awaitable[None]:
+        return work(seconds if _is_enqueue(request) else 0.0)
+
+    async def send(client: WorkerClient, request: object) -> Any:
+        response = await method(client, request)
         if response is not False:
-            await work()
+            await work_after(request)
         return response
 
-    def send_blocking(*arguments: Any) -> Any:
-        response = method(*arguments)
+    def send_blocking(client: WorkerClient, request: object) -> Any:
+        response = method(client, request)
         if response is not False:
-            _outside_any_loop(work)
+            _outside_any_loop(partial(work_after, request))
         return response
 
     return send if inspect.iscoroutinefunction(method) else send_blocking
+
+
+def _is_enqueue(request: object) -> bool:
+    """An enqueue passes its `Submission` to the outbox, and the submission's method `send` to a client."""
+    return isinstance(getattr(request, "__self__", request), Submission)
 
 
 def _outside_any_loop(work: Callable[[], object]) -> None:

@@ -117,8 +117,6 @@ class Recorder:
         self._routes = SimulatedRoutes(self._jobs, lambda: self.messages)
         self._breakers = CircuitBreakers(lambda: self._jobs.now_seconds)
         self._eager_run = threading.Lock()
-        #: Whether the test has sent more than reads since the last eager run. A read must not let time pass.
-        self._has_written = False
         self._patches: tuple[Any, ...] = (
             patch.object(AiohttpTransport, "send", self._respond),
             patch.object(AiohttpTransport, "_opened", _refuse_connection),
@@ -127,7 +125,7 @@ class Recorder:
             patch.object(RecordedLease, "refuse", self._jobs.unsimulated.refuse),
             patch.object(RecordedLease, "find_signal", self._signal_of),
             patch.object(Recorder, "running", self),
-            *eager_patches(None if run is None else partial(self._work_eagerly, run, seconds)),
+            *eager_patches(None if run is None else partial(self._work_eagerly, run), seconds),
         )
 
     def calls(self, task: TaskFunction[..., Any]) -> list[RecordedCall]:
@@ -178,7 +176,6 @@ class Recorder:
         if is_rolled_back is not None:
             self._jobs.rollback_checks[recorded.id] = is_rolled_back
         self.messages.append(recorded)
-        self._note_write()
         self._check("POST", f"/v1/queues/{queue}/messages", encode({"messages": [message]}), namespace)
 
     def work(
@@ -190,7 +187,7 @@ class Recorder:
         Middlewares, hooks, timeouts and processes are not used.
 
         The first error of a handler propagates. The next call retries that message, unless the error was
-        `Rejected`.
+        `Rejected`. That error also cancels a batch with `dead="cancel"`.
 
         Args:
             worker: The worker whose handlers run.
@@ -211,21 +208,15 @@ class Recorder:
         )
         return simulated.run(seconds)
 
-    def _note_write(self) -> None:
-        if not self._jobs.running_workers:  # the write of a job belongs to the present run
-            self._has_written = True
-
     def _work_eagerly(self, worker: Worker, seconds: float | None) -> Awaitable[None]:
         is_claimed = not self._jobs.running_workers and self._eager_run.acquire(blocking=False)
         if not is_claimed:  # the running worker finds the new message after its current job
             return CompletedAwaitable()
 
-        ahead_seconds = seconds if self._has_written else 0.0
-        self._has_written = False
         try:
             return SimulatedWorker(
                 worker, self._jobs, self.messages, self._breakers, follow_failures=False, interrupt=False, is_eager=True
-            ).run(ahead_seconds)
+            ).run(seconds)
         finally:
             self._eager_run.release()
 
@@ -243,9 +234,6 @@ class Recorder:
         namespace = exchange.headers.get("Raftq-Namespace")
         method = exchange.method
         path = "/v1/" + exchange.url.partition("/v1/")[2]
-        if method != "GET":
-            self._note_write()
-
         try:
             response = await self._routes.respond(method, path, namespace)
             if response is None:
