@@ -55,7 +55,7 @@ class BatchPart:
     can_return: bool = False
     #: The `failure` that the message has for its error callbacks, if it was acked after its cancellation.
     cancellation: tuple[str, str, str] | None = None
-    #: Whether the failure that has cancelled the batch was that of an earlier step of this part.
+    #: Whether the failure that has cancelled the batch was that of an earlier step of this part, or of an inner batch.
     follows_failure: bool = False
 
     def complete(self, outcome: str, result: bytes = b"") -> None:
@@ -390,14 +390,18 @@ class Batches:
         """Note the failure in each batch that fails fast and loses a part. The end of the command cancels the batch."""
         assert failed.failure is not None
         steps = [] if failed.batch.definition.batch else failed.batch.then
-        sent = _flatten(list(self._without_cancelled(_after_failure(steps, "succeeded"))))
-        dropped = [step.part for step in _flatten(steps) if step not in sent and step.part is not None]
+        self._note_failure(self._in_whole_queue(failed.failure), [failed.named_part, *self._dropped_parts(steps)])
 
+    def _dropped_parts(self, steps: list[PendingFollowUp]) -> list[BatchPart]:
+        sent = _flatten(list(self._without_cancelled(_after_failure(steps, "succeeded"))))
+        return [step.part for step in _flatten(steps) if step not in sent and step.part is not None]
+
+    def _note_failure(self, failure: tuple[str, str, str], lost_parts: list[BatchPart]) -> None:
         for batch in self.stored:
-            lost = [part for part in (failed.named_part, *dropped) if part.batch is batch]
+            lost = [part for part in lost_parts if part.batch is batch]
             is_first = batch.final_state is None and batch.cancelled_by is None and batch.first_failure is None
             if lost and batch.fails_fast and is_first:
-                batch.first_failure = self._in_whole_queue(failed.failure)
+                batch.first_failure = failure
                 batch.failure_attribute = _failure_attribute(*batch.first_failure)
                 for part in lost:
                     part.follows_failure = True
@@ -434,6 +438,9 @@ class Batches:
         while done := self._finished():
             for batch in done:
                 self._complete(meta, batch, "done")
+                if batch.first_failure is not None:
+                    self._note_failure(batch.first_failure, self._dropped_parts(batch.then))
+                    cancelled_now += self._cancel_after_failures()
                 named = batch if batch.parent_part is None else batch.parent_part.batch
                 is_cancelled = named in self.stored and named.cancelled_by is not None
                 if (not is_cancelled or named in cancelled_now) and self._drops_step_after_ack(batch):

@@ -143,7 +143,7 @@ class SimulatedCluster:
         self._final_states: dict[str, dict[str, Any]] = {}
         #: Message id -> whether the transaction that has put the message into the outbox was rolled back.
         self.rollback_checks: dict[str, Callable[[], bool]] = {}
-        #: The batches that a failure in the current call of a handler has cancelled. They still have their parts.
+        #: The batches that a failure has just cancelled. They still have their parts.
         self._failed_fast: list[SimulatedBatch] = []
         self._batches: dict[Key, SimulatedBatch] = defaultdict(lambda: SimulatedBatch(created_at_ms=self.wall_ms()))
 
@@ -376,8 +376,13 @@ class SimulatedCluster:
         self.leases = {}
         sent = [message for job in jobs if job.is_cancelled for message in self.cancel(job)]
 
-        while self._failed_fast:
+        if self._failed_fast:
             self.store_messages(messages)  # the call may have added parts
+        return sent + self._cancel_parts_after_failures()
+
+    def _cancel_parts_after_failures(self) -> list[RecordedMessage]:
+        sent = []
+        while self._failed_fast:
             sent += self._cancel_parts(self._failed_fast.pop())
         return sent
 
@@ -476,7 +481,7 @@ class SimulatedCluster:
         """Move the message to its dead-letter queue."""
         self.mark_dead(job, reason)
         if job.outcome is None:
-            self._fail_fast(job)
+            self._fail_fast(job.failure, self._lost_parts(job))
 
         old = job.message
         job.dead_letter = DeadLetter(
@@ -494,20 +499,32 @@ class SimulatedCluster:
             return [dead_letter, *self._complete(job, "lost")]
         return [dead_letter]
 
-    def _fail_fast(self, job: Job) -> None:
-        """Cancel each batch with `dead="cancel"` that loses a part through this job's failure."""
-        queue, message_id, reason = str(job.failure[FAILURE_ATTRIBUTE]).split(" ", 2)
-        for part in [job, *self._dropped_steps(job.then)]:
-            batch = self.batch_of(part.message)
-            if batch is None or not batch.fails_fast or batch.is_complete:
+    def fails_fast(self, job: Job) -> bool:
+        """Return whether a running batch with `dead="cancel"` loses a part if this job fails for good."""
+        return job.outcome is None and any(map(self._fail_fast_batch_of, self._lost_parts(job)))
+
+    def _lost_parts(self, failed: Job) -> list[Job]:
+        return [failed, *self._dropped_steps(failed.then)]
+
+    def _fail_fast_batch_of(self, part: Job) -> SimulatedBatch | None:
+        batch = self.batch_of(part.message)
+        return batch if batch is not None and batch.fails_fast and not batch.is_complete else None
+
+    def _fail_fast(self, failure: dict[str, Attribute], lost_parts: list[Job]) -> None:
+        """Cancel each batch with `dead="cancel"` that loses one of these jobs through the failure."""
+        queue, message_id, reason = str(failure[FAILURE_ATTRIBUTE]).split(" ", 2)
+        for part in lost_parts:
+            batch = self._fail_fast_batch_of(part)
+            if batch is None:
                 continue
 
             if not batch.is_cancelled:
                 batch.is_closed = batch.is_cancelled = True
                 batch.failed_part = FailedPart(queue=queue, id=message_id, reason=reason)
-                batch.failure = job.failure
+                batch.failure = failure
                 self._failed_fast.append(batch)
-            if part is not job and batch.failure is job.failure:
+            is_dropped_step = part.failure is not failure
+            if is_dropped_step and batch.failure is failure:
                 part.outcome = "lost"
 
     def _dropped_steps(self, then: Sequence[Job]) -> Iterator[Job]:
@@ -525,17 +542,26 @@ class SimulatedCluster:
     def complete_batches(self) -> list[RecordedMessage]:
         """Complete each closed batch whose parts have all completed, and return the follow-up messages."""
         sent = []
-        for key, batch in list(self._batches.items()):
-            if batch.ended_at_ms is None and batch.is_complete:
-                batch.ended_at_ms = self.wall_ms()
-                is_stopped = batch.is_cancelled or batch.has_failed
-                succeeded = not is_stopped and all(part.outcome == "acked" for part in batch.parts)
-                default: When = "succeeded" if is_stopped else "always"
-                for follower in self._select_followers(batch.then or (), default, succeeded=succeeded):
-                    follower.attributes = {"batch": key.name, **_counts(batch.parts), **batch.failure}
-                    follower.batch_results = None if batch.has_failed else [part.result for part in batch.parts]
-                    sent.append(self._send(follower))
+        while due := [key for key, batch in self._batches.items() if batch.ended_at_ms is None and batch.is_complete]:
+            for key in due:  # a dropped follow-up may be the last part of another batch
+                sent += self._complete_batch(key)
         return sent
+
+    def _complete_batch(self, key: Key) -> list[RecordedMessage]:
+        batch = self._batches[key]
+        batch.ended_at_ms = self.wall_ms()
+        if batch.failure:
+            self._fail_fast(batch.failure, list(self._dropped_steps(batch.then or ())))
+
+        is_stopped = batch.is_cancelled or batch.has_failed
+        succeeded = not is_stopped and all(part.outcome == "acked" for part in batch.parts)
+        default: When = "succeeded" if is_stopped else "always"
+        sent = []
+        for follower in self._select_followers(batch.then or (), default, succeeded=succeeded):
+            follower.attributes = {"batch": key.name, **_counts(batch.parts), **batch.failure}
+            follower.batch_results = None if batch.has_failed else [part.result for part in batch.parts]
+            sent.append(self._send(follower))
+        return sent + self._cancel_parts_after_failures()
 
     def _new_job(self, message: RecordedMessage) -> Job:
         """Create the job and its follow-up jobs.

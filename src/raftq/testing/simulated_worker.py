@@ -573,7 +573,8 @@ class SimulatedWorker:
         traceback = handler.traceback(delivery, error)
         reason = failure_text(error)
         dead_queue = self._dead_queue(job)
-        if not self._follow_failures:
+        cancels_batch = handler.retries.rejects(error, delivery) and self._jobs.fails_fast(job)
+        if not self._follow_failures and not cancels_batch:
             job.failures += 1
             job.nack_reason = reason
             if handler.retries.rejects(error, delivery):

@@ -1,7 +1,7 @@
 """A program with a batch that fails fast behaves alike on a node and in a `Recorder`."""
 
 from collections.abc import Iterator
-from contextlib import nullcontext
+from contextlib import AsyncExitStack, nullcontext
 from typing import Any
 
 import pytest
@@ -92,3 +92,26 @@ async def test_a_failed_step_whose_callback_is_a_part_cancels_nothing(
     state = await batch.wait(0)
     assert (state.acked, state.is_cancelled, state.failed_part) == (1, False, None)
     assert program.notes == [("None", None), ("succeeded", None)]
+
+
+@pytest.mark.parametrize(("page", "when"), [(1, None), (-2, None), (-2, "always")])
+async def test_a_failed_batch_cancels_the_batches_that_wait_for_its_follow_up(
+    client: AsyncClient, recorder: Recorder | None, page: int, when: Any
+) -> None:
+    program = Program(client, recorder)
+    batch = program.batch
+    async with AsyncExitStack() as batches:
+        for name in "volume", "chapter", "section":
+            await batches.enter_async_context(batch)
+            batch = client.batch(name, then=program.parse.using(batch=batch, when=when).message(7), dead="cancel")
+        await batches.enter_async_context(batch)
+        job = await program.parse.using(batch=batch).aenqueue(page)
+    await program.work()
+
+    state = await program.batch.wait(0)
+    if page > 0 or when == "always":
+        assert (state.acked, state.failed_part, program.ran) == (1, None, [page, 7, 7, 7])
+        assert program.notes == [("None", None), ("succeeded", None)]
+    else:
+        assert (state.state, state.lost, state.cancelled, state.failed_part.id) == ("done", 1, 0, job.id)
+        assert (program.ran, program.notes) == ([page], [("failed", ("pages", job.id, "rejected: no header"))])

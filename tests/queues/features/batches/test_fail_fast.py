@@ -1,5 +1,6 @@
 """The first part that fails for good cancels a batch with `dead="cancel"`."""
 
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -275,3 +276,47 @@ def test_the_entry_of_a_failure_leaves_the_other_parts_to_later_steps(driver: Dr
         enqueue(driver, *[b"1"] * 500)
     settle(driver)
     assert (failure(driver), state(driver).left, driver.info(QUEUE).ready) == ((1, "rejected: bad"), 1_999, 1_999)
+
+
+@pytest.mark.parametrize("sent_per_entry", [0, 200])
+def test_a_failed_batch_cancels_the_batch_that_loses_its_follow_up(
+    driver: Driver, monkeypatch: pytest.MonkeyPatch, sent_per_entry: int
+) -> None:
+    monkeypatch.setattr(follow_up_backlog, "FOLLOW_UPS_PER_ENTRY_MAX", sent_per_entry)
+    create_fail_fast(driver, *THEN)
+    create_fail_fast(driver, later(b"merge", InBatch(NAME)), name=OTHER)
+    enqueue(driver, b"1", option=InBatch(OTHER))
+    enqueue(driver, b"2")
+    close(driver)
+    settle(driver)
+    assert failure(driver) == failure(driver, OTHER) == (1, "rejected: bad")
+
+    assert driver.do(Lease(QUEUE, 10)).ranges == []
+    for _ in NAME, OTHER:
+        driver.do(Expire())
+    attributes = {"batch": "import", "batch_failure": "jobs 1-0-1 rejected: bad"} | counts(0, 1, 1)
+    assert sent(driver) == [(b"failed", attributes), (b"always", attributes)]
+
+
+def test_a_batch_that_a_request_has_cancelled_cancels_no_other(driver: Driver) -> None:
+    create_fail_fast(driver)
+    create_fail_fast(driver, later(b"merge", InBatch(NAME)), name=OTHER)
+    driver.do(CancelBatch(OTHER, "web"))
+    assert (failure(driver), outcomes(driver)) == (None, ("open", 0, 0, 1))
+
+
+def test_a_failure_reaches_a_limited_number_of_nested_batches_in_one_entry(
+    driver: Driver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(follow_up_backlog, "FOLLOW_UPS_PER_ENTRY_MAX", 2)
+    names = [f"default/level{depth}" for depth in range(10)]
+    create_fail_fast(driver, name=names[0])
+    for outer, inner in pairwise(names):
+        create_fail_fast(driver, later(b"merge", InBatch(outer)), name=inner)
+    enqueue(driver, b"1", option=InBatch(names[-1]))
+    settle(driver)
+    assert sum(failure(driver, name) is not None for name in names) == 4
+
+    for _ in names:
+        driver.do(Expire())
+    assert {failure(driver, name) for name in names} == {(1, "rejected: bad")}

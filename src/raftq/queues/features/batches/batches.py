@@ -306,6 +306,7 @@ class Batches(Feature):
             for number in done:
                 record = dirty[number]
                 record.ended_ms = meta.wall_ms
+                self._cancel_outer_batches(number, record)
                 may_send = self._backlog.may_send(meta.index)
                 if (sender := self._next_to_send(meta, self._as_sender(number, record), may_send=may_send)) is not None:
                     selected, count = self._select(sender.record)
@@ -324,6 +325,21 @@ class Batches(Feature):
         """A failed batch comes last, since a step that completes may still change its counts."""
         done = [number for number, record in self._dirty.items() if record.is_done()]
         return sorted(done or [number for number, record in self._dirty.items() if record.has_failed_and_is_stuck()])
+
+    def _cancel_outer_batches(self, number: int, record: BatchRecord) -> None:
+        """Pass a completed batch's failure on to each batch that fails fast, and loses a part among its follow-ups.
+
+        Such a batch completes only once that part is dropped, so `follow_up_backlog` bounds the work of a long nesting.
+        """
+        may_have_failure = record.key and record.dead_letter_ends_part
+        failure = fail_fast.find_failure(self._state, number) if may_have_failure else None
+        if failure is None:
+            return
+
+        for outer, lost_steps in self._dropped_parts(record).items():
+            if self._awaits_failure(outer):
+                fail_fast.store_failure(self._state, outer, msgspec.structs.replace(failure, lost_steps=lost_steps))
+                self.cancel(outer, "")
 
     def _as_sender(self, number: int, record: BatchRecord) -> _Sender:
         """Return what decides the follow-ups of a completed batch, which may be sent by a later command."""
@@ -805,7 +821,7 @@ class Batches(Feature):
         for key, parts in self._overlapping_parts(queue.number, priority, message_range.first, message_range.count):
             position = (queue.number, priority, max(message_range.first, keys.position_of(key)[1]))
             for number, lost_steps in self._batches_losing_parts(parts.batch).items():
-                if not fail_fast.awaits_failure(state, number) or self._running_for_update(number) is None:
+                if not self._awaits_failure(number):
                     continue
 
                 full_reason = failed_jobs.full_reason(state, position, reason)
@@ -813,15 +829,24 @@ class Batches(Feature):
                 fail_fast.store_failure(state, number, failure)
                 self._to_cancel.append(number)
 
+    def _awaits_failure(self, number: int) -> bool:
+        """Return whether a failure would cancel the batch."""
+        return fail_fast.awaits_failure(self._state, number) and self._running_for_update(number) is not None
+
     def _batches_losing_parts(self, number: int) -> dict[int, list[int]]:
         """Return the batches that lose a part if a message of this batch fails, each with its parts among the message's
         later steps. Those steps are searched only if a batch that fails fast waits for them.
         """
         found: dict[int, list[int]] = {self.named_batch(number)[0]: []}
         if any(fail_fast.awaits_failure(self._state, ahead) for ahead in parts_ahead.read(self._state, number)):
-            step = self._dirty.get(number) or self.read(number)
-            for batch, part in follow_ups.dropped_parts(self._state, step.then):
-                found.setdefault(batch, []).append(part)
+            found |= self._dropped_parts(self._dirty.get(number) or self.read(number))
+        return found
+
+    def _dropped_parts(self, record: BatchRecord) -> dict[int, list[int]]:
+        """Return the parts among the follow-ups that a failure of this batch or step drops, by their batch's number."""
+        found: dict[int, list[int]] = {}
+        for batch, part in follow_ups.dropped_parts(self._state, record.then):
+            found.setdefault(batch, []).append(part)
         return found
 
     @override

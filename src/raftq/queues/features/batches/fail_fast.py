@@ -4,6 +4,9 @@ A failure is a part, or a step before a part, that is dead-lettered or discarded
 cancels the batch at the end of the command, because a transaction has validated its later operations by then. The
 cancellation takes constant time: `cancelled_parts` removes the other parts afterwards.
 
+When such a batch completes, its failure also cancels each batch that fails fast and has a part among the dropped
+follow-ups.
+
 Owns the table FAIL_FAST. Invariants: each record belongs to a named batch that does not wait for dead letters. Between
 commands, a batch with a failure is cancelled.
 """
@@ -30,8 +33,8 @@ class FailureRecord(msgspec.Struct, array_like=True, gc=False):
     queue: str
     position: MessagePosition
     reason: str
-    #: The indexes of the batch's parts among the later steps of the job's chain, which the failure drops. They count as
-    #: lost and not as cancelled, even if `follow_up_backlog` drops them in a later command.
+    #: The indexes of the batch's parts that the failure drops: later steps of the job's chain, or follow-ups of an
+    #: inner batch. They count as lost and not as cancelled, even if `follow_up_backlog` drops them in a later command.
     lost_steps: list[int]
 
 
