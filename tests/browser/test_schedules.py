@@ -152,3 +152,17 @@ def test_an_edit_overwrites_no_newer_change_and_revives_no_schedule(visit: Visit
     client.delete_schedule("shop")
     submit_in_vain(page, "no schedule")
     assert client.schedules() == []
+
+
+def test_another_number_of_ticks_needs_consent_and_an_untouched_group_stays_exact(visit: Visit) -> None:
+    message = {"body": 1, "group": "a\nb"}
+    visit.client.define_schedule("shop", {"queue": "shop", "cron": NEVER, "repeat": 5, "message": message})
+    visit.open("schedules")
+    edit(visit, "shop")
+    fill(visit.page, {"Ticks until the schedule ends": "6"})
+    submit_in_vain(visit.page, "It ticks 6 more times")
+
+    visit.page.locator(".risks").get_by_role("checkbox").check()
+    submit(visit.page)
+    saved = visit.client.schedule("shop")
+    assert (saved["repeat"], saved["message"]["group"]) == (6, "a\nb")

@@ -7,7 +7,7 @@ import pytest
 
 from raftq import NewMessage
 from raftq.client.models import Grant
-from tests.browser.steps import confirm, press, see
+from tests.browser.steps import choose, confirm, fill, press, see, submit_in_vain
 from tests.browser.visit_helpers import GuardedSite, Visit, guarded_visit
 
 pytestmark = pytest.mark.browser
@@ -94,6 +94,38 @@ def test_only_the_skip_is_offered_once_the_dead_letter_is_deleted(visit: Visit) 
     row.get_by_text("only a skip helps").wait_for()
     assert (row.get_by_role("link", name=failed).count(), row.get_by_role("button").all_inner_texts()) == (0, ["Skip"])
     visit.page.locator(".causes .acts > button", has_text="Skip").wait_for()
+
+
+def test_a_job_that_has_failed_again_elsewhere_is_not_offered_as_the_stops_dead_letter(visit: Visit) -> None:
+    stop_group(visit)
+    client = visit.client
+    client.define_queue("shop-trial", {})
+    client.redrive_messages("shop.dead", [letter.id for letter in client.find("shop.dead")], to="shop-trial")
+    while leased := client.lease("shop-trial"):
+        client.reject("shop-trial", [leased[0].receipt])
+
+    row = stopped_row(visit)
+    row.get_by_text("only a skip helps").wait_for()
+    assert row.get_by_role("button").all_inner_texts() == ["Skip"]
+
+
+def test_a_redrive_is_refused_if_its_group_was_skipped_while_the_dialog_was_open(visit: Visit) -> None:
+    stop_group(visit)
+    stopped_row(visit).get_by_role("button", name="Redrive").click()
+    visit.client.resume("shop", group="acme", skip_failed=True)
+    submit_in_vain(visit.page, "no longer waits for this job")
+    assert run_all(visit) == ["later"]
+
+
+def test_a_move_of_dead_letters_says_that_their_group_stays_stopped(visit: Visit) -> None:
+    stop_group(visit)
+    visit.client.define_queue("shop-trial", {})
+    visit.open("queues/shop.dead")
+    choose(visit.page, "Move ready messages")
+    fill(visit.page, {"To the queue": "shop-trial"})
+    submit_in_vain(visit.page, "Nothing was changed")
+    assert "stopped" in visit.page.locator(".risks").inner_text()
+    assert visit.client.stats("shop-trial")["ready"] == 0
 
 
 def test_a_dead_letter_that_an_undo_has_returned_is_offered_again(visit: Visit) -> None:

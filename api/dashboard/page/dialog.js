@@ -99,10 +99,12 @@ export const requestDialog = ({ title, text = "", fields = [], button, name, bui
       progress.stopped = false;
       wasSubmitted = true;
       try {
+        const submitted = JSON.stringify(values());
         const requests = buildRequest(values());
         const isAllowed = !consent || (await consent.allows(requests));
         if (progress.stopped) return end(null);
-        if (!isAllowed) return void (submitButton.disabled = progress.running = false);
+        const wasEdited = JSON.stringify(values()) !== submitted; // during the check
+        if (!isAllowed || wasEdited) return void (submitButton.disabled = progress.running = false);
         end(await (send ? send(requests, progress) : request(requests.method, requests.path, requests.body)));
       } catch (error) {
         submitButton.disabled = progress.running = false;

@@ -129,6 +129,9 @@ setInterval(() => {
 /** Reload all that is open, because an action may have changed it. The code that awaits the action runs first. */
 export const reloadAll = () => setTimeout(() => openPollers().forEach((poller) => poller.reload()));
 
+/** Load all that is open, after a change that the user may not have made. */
+export const pollAll = () => openPollers().forEach((poller) => poller.poll());
+
 /** Load the parts of the page that contain this element. */
 export const pollAround = (element) => {
   for (const poller of openPollers()) if (poller.element.contains(element)) poller.poll();

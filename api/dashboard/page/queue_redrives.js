@@ -12,6 +12,12 @@ import { runBulkAction } from "./message_actions.js";
 import { may } from "./permissions.js";
 import { INTEGER, amountField, checkedName } from "./typed_fields.js";
 
+/** Describe the groups that stay stopped if these dead letters go to the queue `to`. */
+const strandedGroups = (counts, to) => {
+  const leaving = Object.keys(counts?.origins ?? {}).filter((origin) => origin !== to);
+  return stoppedGroupSentences(leaving.map((origin) => ({ origin })));
+};
+
 const RATE = amountField("Messages a second", "messages_per_second", INTEGER);
 
 const redriveRequest = (name, label, values) => ({
@@ -58,8 +64,7 @@ export const redriveAll = (name) => {
 
     const { counts, others } = await countContents(name);
     const strangers = others === null ? "any messages that are no dead letters" : pluralize(others, "message that is no dead letter", "messages that are no dead letters");
-    const leaving = Object.keys(counts?.origins ?? {}).filter((origin) => origin !== to);
-    const stops = await stoppedGroupSentences(leaving.map((origin) => ({ origin })));
+    const stops = await strandedGroups(counts, to);
     return others === 0 ? stops : [`With a target, the redrive also moves ${strangers}.`, ...stops];
   };
   return requestDialog({
@@ -111,5 +116,6 @@ export const moveReadyMessages = (name) =>
       return `Move ${count(ready)} ready ${ready === 1 ? "message" : "messages"} out of ${name}?`;
     },
     buildRequest: (values) => redriveRequest(name, "To the queue", { ...values, to: values.to || "QUEUE" }),
+    risks: { find: async ({ body }) => strandedGroups(await readOrigins(name), body.to), consent: "Move them anyway" },
     send: idempotentSender(),
   });

@@ -6,7 +6,7 @@ import { count, pluralize } from "./format.js";
 import { get, idempotentSender, path } from "./http.js";
 import { live } from "./live_state.js";
 import { may } from "./permissions.js";
-import { poll, reloadAll } from "./polling.js";
+import { poll, pollAll, reloadAll } from "./polling.js";
 
 const POLL_MS = 2000;
 
@@ -29,7 +29,7 @@ export const redriveProgress = (name) => {
     if (!hasJustEnded) return;
 
     if (state.state !== "failed") notice(outcomeText(state));
-    reloadAll();
+    pollAll();
   };
   const draw = (state) => {
     noteEnd(state);
@@ -57,9 +57,9 @@ export const redriveProgress = (name) => {
   const load = async ({ isCurrent }) => {
     if (live.complete && !live.queues.has(name)) return draw(null);
     // With `if_any`, a queue without a redrive gives an empty response.
-    const state = await get(`${path`v1/queues/${name}/redrive`}?if_any=true`).catch(() => null);
+    const state = await get(`${path`v1/queues/${name}/redrive`}?if_any=true`);
     if (isCurrent()) draw(state);
   };
-  poll(element, load, { intervalMs: POLL_MS });
+  poll(element, load, { intervalMs: POLL_MS, onError: () => render(element) });
   return element;
 };

@@ -113,7 +113,8 @@ export const editSchedule = (schedule) => {
     before ??= values;
     const isBodyEdited = values.body !== before.body || values.format !== before.format;
     const body = isBodyEdited ? readEditedBody(values, message) : { body: message.body, encoding: message.encoding };
-    const definition = readDefinition(values, body);
+    const group = values.group === before.group ? message.group : values.group; // a field drops line breaks
+    const definition = readDefinition({ ...values, group }, body);
 
     const attributes = new Map([...rawMembersOf(definition.message.attributes ?? new RawJson("{}")), ...splitAttributes(message).marks]);
     const hidden = { attributes: rawObject(attributes), delay_seconds: message.delay_seconds ?? undefined, replace_key: message.replace_key ?? undefined };
@@ -121,7 +122,12 @@ export const editSchedule = (schedule) => {
   };
   const findRisks = async ({ body }) => {
     const stopsWorkers = owner?.isWorker && body.queue !== schedule.queue;
-    return [...(stopsWorkers ? [`A worker that declares this schedule for ${schedule.queue} will refuse to start.`] : []), ...(await failingTicks(body))];
+    const restartsCount = schedule.repeat && body.repeat && body.repeat !== schedule.repeat;
+
+    const risks = [];
+    if (restartsCount) risks.push(`It ticks ${body.repeat} more times, whatever it has sent already.`);
+    if (stopsWorkers) risks.push(`A worker that declares this schedule for ${schedule.queue} will refuse to start.`);
+    return [...risks, ...(await failingTicks(body))];
   };
   /** Whether an attempt may have saved the schedule, although its response was lost. */
   let hasSent = false;

@@ -3,7 +3,8 @@
 import { deadLetterQueueOf } from "./dead_letter_counts.js";
 import { notice, requestDialog } from "./dialog.js";
 import { isolated } from "./dom.js";
-import { path, unlessMissing } from "./http.js";
+import { stopsItsGroup } from "./group_stop_notes.js";
+import { get, path, request, unlessMissing } from "./http.js";
 import { live, revisionOf } from "./live_state.js";
 import { unchangedText } from "./message_actions.js";
 import { hasEnded, readHistory } from "./message_history.js";
@@ -44,7 +45,9 @@ const findDeadLetter = async (stop) => {
   const history = await readHistory(stop.message).catch((error) => ([403, 404].includes(error.status) ? null : Promise.reject(error)));
   const lastMove = history?.events.findLast((event) => ["dead-lettered", "redriven"].includes(event.did));
   const isFound = lastMove?.did === "dead-lettered" && !hasEnded(history) && history.now_id !== stop.message && may("read", history.queue);
-  return isFound ? { state: "found", queue: history.queue, id: history.now_id } : search(stop);
+  const letter = isFound && (await unlessMissing(get(path`v1/queues/${history.queue}/messages/${history.now_id}?body=false`)));
+  const isOwnLetter = letter?.dead_letter?.id === stop.message; // the job may have failed again in another queue or group
+  return isOwnLetter ? { state: "found", queue: history.queue, id: history.now_id } : search(stop);
 };
 
 /** Return a text that changes when the dead letter of a stop may have changed. */
@@ -83,6 +86,11 @@ export const redriveStoppedJob = async ({ queue, group, message }, letter) => {
     text: isolated`The job ${message} returns from ${letter.queue} to its place in ${queue}, and runs before the later jobs of its group. Fix the cause first, or the group stops again. Other dead letters stay.`,
     button: "Redrive",
     buildRequest: () => ({ method: "POST", path: path`v1/queues/${letter.queue}/messages/redrive`, body: { ids: [letter.id] } }),
+    async send(item, progress) {
+      const isStillStopped = await stopsItsGroup({ group, dead_letter: { queue, id: message } });
+      if (isStillStopped === false) throw new Error("Nothing was changed: the group no longer waits for this job.");
+      return progress.stopped ? null : request(item.method, item.path, item.body);
+    },
   });
   if (!response) return;
 
