@@ -109,12 +109,41 @@ def test_a_job_that_has_failed_again_elsewhere_is_not_offered_as_the_stops_dead_
     assert row.get_by_role("button").all_inner_texts() == ["Skip"]
 
 
-def test_a_redrive_is_refused_if_its_group_was_skipped_while_the_dialog_was_open(visit: Visit) -> None:
+@pytest.mark.parametrize("button", ["Redrive", "Edit"])
+def test_a_repair_is_refused_if_its_group_was_skipped_while_the_dialog_was_open(visit: Visit, button: str) -> None:
     stop_group(visit)
-    stopped_row(visit).get_by_role("button", name="Redrive").click()
+    stopped_row(visit).get_by_role("button", name=button).click()
+    visit.page.get_by_role("dialog").wait_for()
     visit.client.resume("shop", group="acme", skip_failed=True)
     submit_in_vain(visit.page, "no longer waits for this job")
     assert run_all(visit) == ["later"]
+
+
+def test_a_redrive_that_is_confirmed_again_after_a_lost_response_reports_its_success(visit: Visit) -> None:
+    def lose_response(route: Any) -> None:
+        route.fetch()
+        route.abort()
+
+    stop_group(visit)
+    stopped_row(visit).get_by_role("button", name="Redrive").click()
+    visit.page.route("**/messages/redrive", lose_response, times=1)
+    with visit.page.expect_event("requestfailed", lambda request: request.url.endswith("/messages/redrive")):
+        visit.page.locator("dialog [type=submit]").click()
+
+    confirm(visit.page, "Redrive")
+    see(visit.page, "The job was redriven.")
+    assert run_all(visit) == ["failed", "later"]
+
+
+def test_a_move_says_that_a_paused_groups_jobs_would_run(visit: Visit) -> None:
+    visit.client.define_queue("shop", {"max_leased_per_group": 1})
+    visit.client.enqueue("shop", [NewMessage(body=1, group="held")])
+    visit.client.pause("shop", group="held")
+    visit.open("queues/shop")
+    choose(visit.page, "Move ready messages")
+    fill(visit.page, {"To the queue": "shop-trial"})
+    submit_in_vain(visit.page, "the jobs of “held” can run at once")
+    assert visit.client.stats("shop")["ready"] == 1
 
 
 def test_a_move_of_dead_letters_says_that_their_group_stays_stopped(visit: Visit) -> None:

@@ -9,16 +9,17 @@ const NAMED_MAX = 5;
 /** Stopped groups are listed first, so only this many groups of a queue are read. */
 const GROUPS_MAX = 500;
 
-/** Return `{stops, isComplete}`. `stops` maps each stopped group of the queue to the id of its failed job. */
+/** Return `{stops, paused, isComplete}`. `stops` maps each stopped group of the queue to the id of its failed job. */
 const readStops = async (queue) => {
   try {
     const { groups, cursor } = await get(`${path`v1/queues/${queue}/groups`}?limit=${GROUPS_MAX}`);
     const stopped = groups.filter(({ pause }) => pause?.failed_message);
+    const paused = groups.filter(({ pause }) => pause && !pause.failed_message).map(({ group }) => group);
     const isComplete = cursor === null || groups.some(({ pause }) => !pause);
-    return { stops: new Map(stopped.map(({ group, pause }) => [group, pause.failed_message])), isComplete };
+    return { stops: new Map(stopped.map(({ group, pause }) => [group, pause.failed_message])), paused, isComplete };
   } catch (error) {
     const hasNoGroups = [404, 409, 422].includes(error.fields.status);
-    return { stops: new Map(), isComplete: hasNoGroups };
+    return { stops: new Map(), paused: [], isComplete: hasNoGroups };
   }
 };
 
@@ -31,11 +32,34 @@ export const stopsItsGroup = async ({ group, dead_letter: dead }) => {
   return isComplete && !stops.has(group) ? false : null;
 };
 
-const stoppedSentence = (queue, groups) => {
+/** Return a dialog's `send` that refuses if the group of this dead letter was skipped meanwhile. A repeat after a lost response is not checked. */
+export const unlessSkipped = (deadLetter, send) => {
+  let hasSent = false;
+  return async (item, progress) => {
+    const wasSkipped = !hasSent && (await stopsItsGroup(deadLetter)) === false;
+    if (wasSkipped) throw new Error("Nothing was changed: the group no longer waits for this job.");
+    if (progress.stopped) return null;
+
+    hasSent = true;
+    return send(item);
+  };
+};
+
+/** Return a sentence on the groups of the queue that an operator or a worker has paused, if it has any. */
+export const pausedGroupSentences = async (queue) => {
+  const { paused } = await readStops(queue);
+  return paused.length ? [`Pauses stay behind, so the jobs of ${groupNames(paused)} can run at once in the other queue. The command raftq move takes a pause along.`] : [];
+};
+
+const groupNames = (groups) => {
   const names = groups.slice(0, NAMED_MAX).map((group) => `“${showBidiControls(group)}”`).join(", ");
-  const rest = groups.length > NAMED_MAX ? ` and ${count(groups.length - NAMED_MAX)} more` : "";
+  return groups.length > NAMED_MAX ? `${names} and ${count(groups.length - NAMED_MAX)} more` : names;
+};
+
+const stoppedSentence = (queue, groups) => {
+  const names = groupNames(groups);
   if (groups.length === 1) return `The group ${names} of ${queue} has stopped at a failed job. Without that job, it stays stopped until you skip the job in the tab “Groups”.`;
-  return `The groups ${names}${rest} of ${queue} have stopped at failed jobs. Without these jobs, they stay stopped until you skip the jobs in the tab “Groups”.`;
+  return `The groups ${names} of ${queue} have stopped at failed jobs. Without these jobs, they stay stopped until you skip the jobs in the tab “Groups”.`;
 };
 
 /** Return sentences on the groups that stay stopped if these dead letters do not return. Each is `{origin, group}`, and an undefined `group` stands for all groups. */

@@ -4,7 +4,7 @@ import { field, notice, requestDialog } from "./dialog.js";
 import { h, render } from "./dom.js";
 import { count, pluralize } from "./format.js";
 import { stoppedGroupSentences } from "./group_stop_notes.js";
-import { path, request, unlessMissing } from "./http.js";
+import { idempotentSender, path, unlessMissing } from "./http.js";
 import { describeSearch, findMessages, isMessageId, readMessage } from "./message_search.js";
 import { isRetry, lastError, originOf } from "./message_state.js";
 import { may } from "./permissions.js";
@@ -175,6 +175,7 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
   };
   const findRisks = ([first]) => (danger || first?.body.to ? abandonedGroups(shown.filter(isTarget), first?.body.to) : []);
   const results = [];
+  const sendOnce = idempotentSender();
   const response = await requestDialog({
     title: cursor === null ? headline() : `${title} all messages found?`,
     text: text ?? describe(),
@@ -190,7 +191,7 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
       for (const item of requests.slice(results.length / IDS_PER_REQUEST)) {
         if (progress.stopped) break;
         const ids = item.body.ids.filter((id) => current.has(id));
-        if (ids.length) results.push(...(await request(item.method, item.path, { ...item.body, ids })).results);
+        if (ids.length) results.push(...(await sendOnce({ ...item, body: { ...item.body, ids } })).results);
         results.push(...item.body.ids.filter((id) => !current.has(id)).map((id) => ({ id, status: "skipped" })));
         progress.onProgress(`${count(results.length)} of ${count(targets.length)} messages`);
       }

@@ -3,8 +3,8 @@
 import { checkbox, notice, requestDialog } from "./dialog.js";
 import { h, isolated } from "./dom.js";
 import { time } from "./format.js";
-import { stopsItsGroup } from "./group_stop_notes.js";
-import { get, path } from "./http.js";
+import { stopsItsGroup, unlessSkipped } from "./group_stop_notes.js";
+import { get, path, request } from "./http.js";
 import { indented } from "./lossless_json.js";
 import { progressFacts } from "./message_content.js";
 import { bodyFields, headerFields, readAttributes, readEditedBody, readPriority } from "./message_form.js";
@@ -85,6 +85,7 @@ export const editMessage = async (queue, id) => {
       isOrdered && checkbox("reorder", isolated`Let the later messages of the ordered group ${message.group} run first (required)`),
     ],
     buildRequest: (values) => ({ method: "POST", path: path`v1/queues/${queue}/messages/${id}/edit`, body: changes(values, (before ??= values), message) }),
+    send: isStop ? unlessSkipped(message, (item) => request(item.method, item.path, item.body)) : undefined,
   });
   if (response) notice(`Sent to ${response.queue} as ${response.id}.`);
   return Boolean(response);

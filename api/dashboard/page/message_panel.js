@@ -3,7 +3,7 @@
 import { notice, requestDialog } from "./dialog.js";
 import { h } from "./dom.js";
 import { endLease } from "./end_leases.js";
-import { path, request } from "./http.js";
+import { idempotentSender, path } from "./http.js";
 import { STOP_CONSENT, abandonedGroups, cancelMessageButton, hasChanged, unchangedText } from "./message_actions.js";
 import { messageBody, messageContent } from "./message_content.js";
 import { editMessage, mayEdit } from "./message_edit.js";
@@ -42,11 +42,12 @@ const withKey = (button) => {
 export const messagePanel = (queue, message, history, controls) => {
   const actionButton = (action, text) => {
     const buildRequest = () => ({ method: "POST", path: path`v1/queues/${queue}/messages/${action}`, body: { ids: [message.id] } });
-    const send = async (item) => {
-      const isSpared = action === "delete" && (await hasChanged(queue, message));
-      return isSpared ? { results: [{ status: "is no longer in that state" }] } : request(item.method, item.path, item.body);
-    };
     const onClick = async () => {
+      const sendOnce = idempotentSender();
+      const send = async (item) => {
+        const isSpared = action === "delete" && (await hasChanged(queue, message));
+        return isSpared ? { results: [{ status: "is no longer in that state" }] } : sendOnce(item);
+      };
       const deletion = action === "delete" && { name: queue, risks: { find: () => abandonedGroups([message]), consent: STOP_CONSENT } };
       const response = await requestDialog({ title: `${text}: ${message.id}?`, text: effectOf(action, message), button: text, buildRequest, send, ...deletion });
       if (!response) return;

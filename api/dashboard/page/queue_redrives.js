@@ -6,7 +6,7 @@ import { deadLetterQueueOf, deadLetterSources, formatEstimate, messageCount } fr
 import { field, notice, requestDialog } from "./dialog.js";
 import { h, render } from "./dom.js";
 import { count, pluralize } from "./format.js";
-import { stoppedGroupSentences } from "./group_stop_notes.js";
+import { pausedGroupSentences, stoppedGroupSentences } from "./group_stop_notes.js";
 import { get, idempotentSender, path } from "./http.js";
 import { runBulkAction } from "./message_actions.js";
 import { may } from "./permissions.js";
@@ -108,7 +108,7 @@ export const redriveDeadLetters = async (name) => {
 export const moveReadyMessages = (name) =>
   requestDialog({
     title: "Counting the messages …",
-    text: "They go to the end of the other queue, in the background, and get new ids. Leased and delayed messages stay, and so do the jobs of groups with a strict order.",
+    text: "They go to the end of the other queue, in the background, and get new ids. So do those that arrive before you confirm. Leased and delayed messages stay, and so do the jobs of groups with a strict order.",
     button: "Move",
     fields: [field("To the queue", "to", { required: true }), RATE.input(null, { placeholder: "no limit" })],
     async prepare() {
@@ -116,6 +116,6 @@ export const moveReadyMessages = (name) =>
       return `Move ${count(ready)} ready ${ready === 1 ? "message" : "messages"} out of ${name}?`;
     },
     buildRequest: (values) => redriveRequest(name, "To the queue", { ...values, to: values.to || "QUEUE" }),
-    risks: { find: async ({ body }) => strandedGroups(await readOrigins(name), body.to), consent: "Move them anyway" },
+    risks: { find: async ({ body }) => [...(await strandedGroups(await readOrigins(name), body.to)), ...(await pausedGroupSentences(name))], consent: "Move them anyway" },
     send: idempotentSender(),
   });

@@ -3,8 +3,8 @@
 import { deadLetterQueueOf } from "./dead_letter_counts.js";
 import { notice, requestDialog } from "./dialog.js";
 import { isolated } from "./dom.js";
-import { stopsItsGroup } from "./group_stop_notes.js";
-import { get, path, request, unlessMissing } from "./http.js";
+import { unlessSkipped } from "./group_stop_notes.js";
+import { get, idempotentSender, path, unlessMissing } from "./http.js";
 import { live, revisionOf } from "./live_state.js";
 import { unchangedText } from "./message_actions.js";
 import { hasEnded, readHistory } from "./message_history.js";
@@ -86,11 +86,7 @@ export const redriveStoppedJob = async ({ queue, group, message }, letter) => {
     text: isolated`The job ${message} returns from ${letter.queue} to its place in ${queue}, and runs before the later jobs of its group. Fix the cause first, or the group stops again. Other dead letters stay.`,
     button: "Redrive",
     buildRequest: () => ({ method: "POST", path: path`v1/queues/${letter.queue}/messages/redrive`, body: { ids: [letter.id] } }),
-    async send(item, progress) {
-      const isStillStopped = await stopsItsGroup({ group, dead_letter: { queue, id: message } });
-      if (isStillStopped === false) throw new Error("Nothing was changed: the group no longer waits for this job.");
-      return progress.stopped ? null : request(item.method, item.path, item.body);
-    },
+    send: unlessSkipped({ group, dead_letter: { queue, id: message } }, idempotentSender()),
   });
   if (!response) return;
 
