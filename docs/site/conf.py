@@ -130,6 +130,7 @@ MENU = {
         "contributing/releasing",
         *(f"{design.parent.name}/DESIGN" for design in sorted(ROOT.glob("*/DESIGN.md"))),
         "api/repairs/DESIGN",
+        "api/dashboard/DESIGN",
         "src/raftq/queues/DESIGN",
         "src/raftq/client/DESIGN",
         "src/raftq/client/connection/DESIGN",
