@@ -135,6 +135,17 @@ def test_a_redrive_that_is_confirmed_again_after_a_lost_response_reports_its_suc
     assert run_all(visit) == ["failed", "later"]
 
 
+def test_an_edit_is_checked_for_a_skip_again_after_a_refusal(visit: Visit) -> None:
+    stop_group(visit)
+    stopped_row(visit).get_by_role("button", name="Edit").click()
+    visit.page.route("**/edit", lambda route: route.fulfill(status=422, json={"detail": "Not so."}), times=1)
+    submit_in_vain(visit.page, "Not so.")
+
+    visit.client.resume("shop", group="acme", skip_failed=True)
+    submit_in_vain(visit.page, "no longer waits for this job")
+    assert run_all(visit) == ["later"]
+
+
 def test_a_move_says_that_a_paused_groups_jobs_would_run(visit: Visit) -> None:
     visit.client.define_queue("shop", {"max_leased_per_group": 1})
     visit.client.enqueue("shop", [NewMessage(body=1, group="held")])

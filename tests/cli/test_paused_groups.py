@@ -3,6 +3,7 @@
 # ruff: noqa: F811 - imported fixtures
 
 import random
+from contextlib import suppress
 
 import msgspec
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from raftq import NewMessage
 from raftq.api.http.request_schemas import Schema
 from raftq.api.request.context import RequestContext
+from raftq.cli.backups.identified_pages import IdentifiedPages
 from raftq.queues import versions
 from raftq.queues.archive import recorder
 from raftq.queues.features import queue_moves
@@ -282,3 +284,22 @@ async def test_a_node_that_cannot_tell_which_copies_it_takes_gets_all_pauses(
 
     assert (await fill_other_queue(site, "restore", "new")).code == 0
     assert await drain(site, "new") == ["free"]
+
+
+async def test_a_continued_restore_names_the_group_that_its_first_run_has_paused(site, monkeypatch) -> None:
+    send = IdentifiedPages.send
+
+    async def send_and_break(pages, *arguments):
+        await send(pages, *arguments)
+        raise ConnectionResetError
+
+    await hold_suspect(site)
+    site.back_up()
+    await site.client.define_queue("new", LIMITED)
+    with monkeypatch.context() as patch, suppress(ConnectionResetError):
+        patch.setattr(IdentifiedPages, "send", send_and_break)
+        await site.repair("restore", "--as", "new")
+
+    continued = await site.repair("restore", "--as", "new")
+    assert "with 0 messages" in continued.out
+    assert "suspect" in continued.out + continued.error

@@ -34,14 +34,17 @@ export const stopsItsGroup = async ({ group, dead_letter: dead }) => {
 
 /** Return a dialog's `send` that refuses if the group of this dead letter was skipped meanwhile. A repeat after a lost response is not checked. */
 export const unlessSkipped = (deadLetter, send) => {
-  let hasSent = false;
+  let mayHaveSent = false;
   return async (item, progress) => {
-    const wasSkipped = !hasSent && (await stopsItsGroup(deadLetter)) === false;
+    const wasSkipped = !mayHaveSent && (await stopsItsGroup(deadLetter)) === false;
     if (wasSkipped) throw new Error("Nothing was changed: the group no longer waits for this job.");
     if (progress.stopped) return null;
 
-    hasSent = true;
-    return send(item);
+    return send(item).catch((error) => {
+      const isRefusal = error.status >= 400 && error.status < 500;
+      mayHaveSent ||= !isRefusal;
+      throw error;
+    });
   };
 };
 

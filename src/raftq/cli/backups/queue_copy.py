@@ -224,8 +224,19 @@ class QueueCopier:
 
         await definition.copy_subscriptions()
         await pages.finish()
-        self._definition.report_pauses(frozenset(), self._held.paused)
+        self._definition.report_pauses(frozenset(), self._held.paused | await self._paused_earlier(target))
         definition.report_history(self._held.unpaused)
+
+    async def _paused_earlier(self, target: RestoreTarget) -> set[str]:
+        """Return the groups that this run has left alone, but that are paused. An interrupted run names none."""
+        if not self._held.unpaused:
+            return set()
+
+        try:
+            groups = await self._client.groups(target.name)
+        except Refused:  # the token may not read the queue
+            return set()
+        return self._held.unpaused & {each.group for each in groups if each.pause}
 
     async def _held_groups(self, target: RestoreTarget) -> set[str]:
         """Return the groups whose pauses the target has never had. An operator may have ended the others since."""
