@@ -552,6 +552,7 @@ class Prefetcher:
         new_leases = [Lease(message, leases, self._queue, self._lease_seconds, until, cluster) for message in messages]
         deliveries = list(map(Delivery, messages, new_leases, strict=False))
 
+        check_at = now + CHECK_SECONDS
         for message, lease in zip(messages, new_leases, strict=True):
             if message.expires_at_ms is not None:
                 # Count from the node's time of the lease, since this machine's wall clock may be wrong. A message
@@ -559,7 +560,7 @@ class Prefetcher:
                 left_seconds = (message.expires_at_ms - messages[0].deadline_ms) / 1000 + self._lease_seconds
                 if left_seconds > 0:
                     lease.expire_at(now + left_seconds)
-            lease.schedule_check(now + CHECK_SECONDS)
+            lease.schedule_check(check_at)
         leases.hold(new_leases)
         return deliveries
 

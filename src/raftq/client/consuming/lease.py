@@ -16,7 +16,7 @@ import msgspec
 from raftq.client.connection.nodes.cluster_identity import ClusterIdentity, ClusterLeft, only_in
 from raftq.client.consuming.lease_scope import Cancellation, LeaseScope
 from raftq.client.consuming.progress_record import ProgressRecord
-from raftq.client.consuming.settlements import Action, Verb
+from raftq.client.consuming.settlements import Action, Verb, split_result
 from raftq.client.encoding import tracebacks
 from raftq.client.encoding.codec import CodecFailure, PayloadCodec
 from raftq.client.errors import LeaseLost, OutcomeUnknown, Refused, Unavailable
@@ -313,12 +313,11 @@ class Lease:
         """Called by a worker if a caller, a next step or a batch may wait for the ack."""
         await self.ack(result, self._followed_linger_seconds())
 
-    async def ack_in_background(self) -> None:
+    def ack_in_background(self) -> Awaitable[None]:
         """Like `ack_with_others`, but the leader may delay the ack too, unless the lease ends soon."""
         if self.until - (self.keeper.loop or asyncio.get_running_loop()).time() < BACKGROUND_LEASE_SECONDS_MIN:
-            await self.ack_with_others()
-        else:
-            await self._settle("ack", {"background": True}, LINGER_SECONDS)
+            return self.ack_with_others()
+        return self._settle("ack", {"background": True}, LINGER_SECONDS)
 
     async def ack_dropped_result(self) -> None:
         """Called by a worker for a result that it cannot send, so that no reader takes the result for None."""
@@ -465,9 +464,9 @@ class Lease:
         self.keeper.drop(self)  # a message that could not be settled is redelivered after its lease expires
         if self._unanswered is not None:
             verb, options = self._unanswered
-            fields = tuple(item for item in options.items() if item[0] != "result")
+            fields, result = split_result(options)
             action = Action(self.queue, verb, fields, cluster=self.cluster)
-            self.keeper.settle_after_outage(action, self.receipt, options.get("result", b""))
+            self.keeper.settle_after_outage(action, self.receipt, result)
 
     # Losses and cancellations
 

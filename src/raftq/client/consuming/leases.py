@@ -22,7 +22,7 @@ import msgspec
 from raftq.client.connection.http.traffic import LeaseBudget
 from raftq.client.consuming.cancellation_watch import CancellationWatch, Poll
 from raftq.client.consuming.lease import CANCELLED, Lease, WorkSpec
-from raftq.client.consuming.settlements import REPEAT_PAUSE_SECONDS, Action, Settle, Settlements, Verb
+from raftq.client.consuming.settlements import REPEAT_PAUSE_SECONDS, Action, Settle, Settlements, Verb, split_result
 from raftq.client.consuming.suspension import suspended_seconds
 from raftq.client.encoding.codec import PayloadCodec
 from raftq.client.errors import OutcomeUnknown, RaftqError, Unavailable
@@ -182,9 +182,10 @@ class Leases:
         now = asyncio.get_running_loop().time()
         if lease.until <= now:
             self._sync_with_guard()
-        if lease.until <= now:
-            self._lose(lease, f"its lease has expired{self.cause()}{LOST_LEASE_SUFFIX}")
-            return False
+            if lease.until <= now:  # the lease guard has not extended it either
+                self._lose(lease, f"its lease has expired{self.cause()}{LOST_LEASE_SUFFIX}")
+                return False
+
         if lease.guard_slot is not None and self._guard is not None:
             limit = 0.0 if work.timeout_seconds is None else now + self._clock_offset_seconds + work.timeout_seconds
             self._guard.leases.set_limit(lease.guard_slot, limit)
@@ -281,9 +282,9 @@ class Leases:
 
         The lease is still extended until `drop` is called.
         """
-        fields = tuple(item for item in options.items() if item[0] != "result") if options else ()
+        fields, result = split_result(options)
         action = Action(lease.queue, verb, fields, linger_seconds, lease.cluster)
-        return self._settlements.settle(action, lease.receipt, options.get("result", b""))
+        return self._settlements.settle(action, lease.receipt, result)
 
     def release(self, leases: Iterable[Lease], delay_seconds: float | None = None) -> list[asyncio.Future[str]]:
         """Release the messages to their queues. If no node responds, keep trying in the background.

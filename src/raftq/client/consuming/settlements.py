@@ -5,9 +5,10 @@ gets the status of its own receipt. A lease request can take over the acks that 
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
+from operator import attrgetter
 from typing import Any, Literal
 
 import msgspec
@@ -47,12 +48,22 @@ class Action(msgspec.Struct, frozen=True):
     cluster: ClusterIdentity | None = None
 
 
+def split_result(options: Mapping[str, Any]) -> tuple[tuple[tuple[str, Any], ...], bytes]:
+    """Return the `options` of a settlement's `Action`, and its result, which is empty if there is none."""
+    fields = dict(options)
+    result = fields.pop("result", b"")
+    return tuple(fields.items()), result
+
+
 class _Call(PendingCall):
     receipt: str
     #: For an ack: the job's result as msgpack, or empty if there is none.
     result: bytes = b""
     #: For an ack: a lease request that was cancelled may have applied it.
     is_in_doubt: bool = False
+
+
+_result_of = attrgetter("result")
 
 
 class CarriedAcks:
@@ -142,6 +153,9 @@ class _ActionCoalescer(Coalescer[_Call]):
     def next_calls(self) -> list[_Call]:
         """Take the calls for the next request, limited so that their results stay within RESULTS_BYTES_MAX."""
         taken = super().next_calls()
+        if not any(map(_result_of, taken)):
+            return taken
+
         size = 0
         for index, call in enumerate(taken):
             size += len(call.result)
@@ -163,7 +177,7 @@ class _ActionCoalescer(Coalescer[_Call]):
         options = dict(self._action.options)
         if "progress" in options:
             options["progress"] = msgspec.Raw(options["progress"])
-        if any(call.result for call in calls):
+        if any(map(_result_of, calls)):
             options["results"] = [msgspec.Raw(call.result or _NO_RESULT) for call in calls]
         try:
             results = await self._request(receipts, options)
