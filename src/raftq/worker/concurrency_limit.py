@@ -33,9 +33,13 @@ RESPONSE_WAIT_SECONDS = 2.0
 
 
 class ConcurrencyLimit:
-    """A semaphore with `count` slots for running jobs. None means no limit."""
+    """A semaphore with `count` slots for running jobs. None means no limit.
 
-    def __init__(self, count: int | None) -> None:
+    tracks_stalls: False for a semaphore whose `next` is never called, since only its polls depend on stalls.
+    """
+
+    def __init__(self, count: int | None, *, tracks_stalls: bool = True) -> None:
+        self._tracks_stalls = tracks_stalls
         self.has_limit = count is not None
         self._free = math.inf if count is None else count
         #: One future for each handler that waits to start a job. Handlers that have already leased a message are at the
@@ -135,7 +139,7 @@ class ConcurrencyLimit:
             self._free -= 1
             return
         loop = asyncio.get_running_loop()
-        if not self._waiters:
+        if self._tracks_stalls and not self._waiters:
             self._waiting_since = loop.time()
         waiter: asyncio.Future[None] = loop.create_future()
         if has_message:
@@ -162,12 +166,14 @@ class ConcurrencyLimit:
         """Free one slot of the concurrency limit, and hand it to the next waiting handler if there is one."""
         while self._waiters and self._free >= 0:
             waiter = self._waiters.popleft()
-            now = waiter.get_loop().time()
-            if now - self._waiting_since >= SLOT_WAIT_SECONDS:
-                self._stall_ended_at = now
-            self._waiting_since = now
-
+            if self._tracks_stalls:
+                self._end_wait(waiter.get_loop().time())
             if not waiter.done():  # skip waiters that were cancelled
                 waiter.set_result(None)
                 return
         self._free += 1
+
+    def _end_wait(self, now: float) -> None:
+        if now - self._waiting_since >= SLOT_WAIT_SECONDS:
+            self._stall_ended_at = now
+        self._waiting_since = now

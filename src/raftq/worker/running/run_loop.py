@@ -86,7 +86,7 @@ class _QueueTasks:
         self.concurrency = concurrency
         #: Waits for the consumer's next message. A `LeasePacer` replaces it if the handler has a circuit breaker.
         self.next: Callable[[Consumer], Awaitable[tuple[Delivery, bool]]] = limit.next
-        self.working = ConcurrencyLimit(concurrency)
+        self.working = ConcurrencyLimit(concurrency, tracks_stalls=False)
         self.tasks: set[asyncio.Task[None]] = set()
         #: Context variables, of which each task gets a copy. A task that is started during a job must not inherit that
         #: job's variables.
@@ -106,7 +106,7 @@ class _QueueTasks:
         #: Held by the task that checks the queue's settings.
         self.checking = asyncio.Lock()
         #: If the handlers share a concurrency limit, held by the one task that waits for the queue's next message.
-        self.fetching = ConcurrencyLimit(1) if limit.has_limit else None
+        self.fetching = ConcurrencyLimit(1, tracks_stalls=False) if limit.has_limit else None
 
     async def next_in_turn(self, consumer: Consumer) -> tuple[Delivery, bool]:
         """Call `next`, in one task at a time if the handlers share a concurrency limit.
