@@ -58,9 +58,11 @@ def retry_request(error: BaseException) -> RetryLater | None:
 
 def is_real_failure(error: BaseException | None) -> bool:
     """A `RetryLater` or `PauseQueue` that follows no other exception only asks to wait, as a job that polls does."""
+    if error is None:
+        return False
     if isinstance(error, RetryLater | PauseQueue):
         return error.__cause__ is not None or error.__context__ is not None
-    return error is not None
+    return True
 
 
 def raise_if_returned(result: Any) -> None:
