@@ -132,15 +132,18 @@ def start_without_secrets(text: str) -> str:
 
 
 def _hide(text: str, whole_text: str) -> str:
-    text = _hide_in_blocks(_TOKEN, _may_have_credentials, text)
-    text = _hide_in_blocks(_PASSWORD, _may_have_credentials, text)
-    if any(hint in text for hint in _PIECE_HINTS):
+    if _may_have_credentials(text):
+        text = _hide_in_blocks(_TOKEN, _may_have_credentials, text)
+        text = _hide_in_blocks(_PASSWORD, _may_have_credentials, text)
+    if any(map(text.__contains__, _PIECE_HINTS)):
         text = _PIECE.sub(_masked, text)
     if _BAD_NUMBER.search(text) and _BAD_PORT.search(whole_text):  # the cause of that error repeats the piece
         text = _BAD_NUMBER.sub(_masked, text)
     if _WEBHOOK.search(text):
         text = _PATH.sub(_without_webhook_secret, text)
-    return _hide_in_blocks(_PARAMETER, _may_have_parameter, text)
+    if _may_have_parameter(text):
+        text = _hide_in_blocks(_PARAMETER, _may_have_parameter, text)
+    return text
 
 
 def _without_webhook_secret(found: re.Match[str]) -> str:
@@ -157,8 +160,6 @@ def cause_without_port(cause: str, wrappers: Iterable[str]) -> str:
 
 
 def _hide_in_blocks(pattern: re.Pattern[str], may_match: Callable[[str], bool], text: str) -> str:
-    if not may_match(text):
-        return text
     return "".join(pattern.sub(_masked, block) if may_match(block) else block for block in _BLOCK.findall(text))
 
 

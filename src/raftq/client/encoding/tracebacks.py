@@ -134,10 +134,13 @@ def frames_of(entries: Iterable[tuple[FrameType, int]]) -> list[Frame]:
 
 
 def _frame(frame: FrameType, line: int) -> Frame | None:
-    file = frame.f_code.co_filename
     module = str(frame.f_globals.get("__name__", "")).split(".")
+    if module[0] == "raftq":
+        return None
+
+    file = frame.f_code.co_filename
     is_installed = "site-packages" in file or "dist-packages" in file
-    if module[0] == "raftq" or (not is_installed and file.startswith(_STANDARD_LIBRARY)):
+    if not is_installed and file.startswith(_STANDARD_LIBRARY):
         return None
     # The path begins at the top-level package, so that it is short, and the same on every machine.
     path = "/".join(PurePath(file).parts[-len(module) - file.endswith("__init__.py") :])
