@@ -33,9 +33,9 @@ async def async_job(body: str) -> None: ...
 def connect_job(body: str) -> None: ...
 
 
-def send_directly(attempt, send=DirectAttempt.send):
+def send_directly(attempt, wait, send=DirectAttempt.send):
     direct_requests.append(attempt.request.body)
-    return send(attempt)
+    return send(attempt, wait)
 
 
 direct_requests = []

@@ -7,7 +7,7 @@ from unittest import mock
 from urllib.parse import urlsplit
 
 from raftq import AsyncClient, Client
-from raftq.client.blocking.direct_enqueue import DirectEnqueues
+from raftq.client.blocking.callers import BackgroundEnqueues
 from raftq.client.connection.direct_attempt import DirectAttempt
 from raftq.node.local.polling import wait_until
 
@@ -36,7 +36,9 @@ async def _connect(client: AsyncClient) -> bool:
 @contextmanager
 def expecting_direct_enqueue(client: Client) -> Iterator[None]:
     """Fail unless the block sends an enqueue from the calling thread. The client must have sent a request before."""
-    client._loop._enqueues = DirectEnqueues(client._wrapped, client._loop._background)
+    direct = client._wrapped._direct_enqueues
+    direct._calls_for_loop = 0
+    client._loop._enqueues = BackgroundEnqueues(direct, client._loop._background)
     with (
         mock.patch.object(client._wrapped._caller.discovery, "is_update_due_at", return_value=False),
         mock.patch.object(DirectAttempt, "send", autospec=True, side_effect=DirectAttempt.send) as send,

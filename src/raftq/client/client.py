@@ -1,8 +1,7 @@
 """The entry points of the asyncio client: `AsyncClient` for a cluster, and `Queue`, a handle of one queue."""
 
 import asyncio
-import math
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from datetime import datetime
 from functools import partial
@@ -39,11 +38,11 @@ from raftq.client.models import (
     following,
 )
 from raftq.client.operations import Operations
-from raftq.client.operations.base import Consistency
+from raftq.client.operations.base import Consistency, decode_response
 from raftq.client.operations.stream import PROTOCOL, Stream
 from raftq.client.producing.batches import Batch
 from raftq.client.producing.dropped_message_warnings import warn_of_own_duplicate
-from raftq.client.producing.producer import Batching, Producer
+from raftq.client.producing.producer import Batching, Producer, seconds_until
 from raftq.client.settings import Filter, QueueChanges, QueueSettings, QueueState
 from raftq.client.stats import Stats
 from raftq.client.validation import checked_token, queue_name
@@ -216,9 +215,12 @@ class AsyncClient(Operations):
 
     def _on_new_loop(self) -> None:
         """Create the parts of the client that are bound to the running event loop."""
+        from raftq.client.producing.direct_enqueue import DirectEnqueues  # a program may only declare tasks
+
         self._caller.begin()
         timeout_seconds = self._caller.patience.timeout_seconds
         self._producer = Producer(self._enqueue_encoded, self._batching, timeout_seconds, self._coding.encode)
+        self._direct_enqueues = DirectEnqueues(self)
         self._leases = Leases(
             self._settle, self.transact, self._results, self._start_guard, self._coding, self._cancellations
         )
@@ -350,6 +352,17 @@ class AsyncClient(Operations):
         finally:
             await stream.close()
 
+    async def _enqueue_in_loop(self, queue: str, message: NewMessage) -> EnqueuedMessage:
+        """Enqueue one message through the producer, so that concurrent calls share a request."""
+        if message.then:
+            await self._check_recipients(message)
+        with producer_span(queue):
+            [message] = prepare_messages([message])
+            enqueued = await self.producer.enqueue(queue, message)
+        if enqueued.duplicate:
+            warn_of_own_duplicate(queue, [enqueued])
+        return enqueued
+
     async def _enqueue_encoded(self, queue: str, messages: list[msgspec.Raw], deadline: float) -> list[EnqueuedMessage]:
         """Enqueue already encoded messages for the producer.
 
@@ -357,6 +370,13 @@ class AsyncClient(Operations):
         """
         request = enqueue_request(queue, messages, seconds_until(deadline))
         return (await self._exchange(request, Enqueued)).messages
+
+    def _direct_request(self, queue: str, message: msgspec.Raw) -> ApiRequest:
+        """In any thread: return the request of a lone enqueue, which its caller sends."""
+        return self._with_text_bodies(enqueue_request(queue, [message]))
+
+    def _direct_results(self, response: bytes) -> list[EnqueuedMessage]:
+        return decode_response(response, Enqueued).messages
 
 
 def enqueue_request(queue: str, messages: list[msgspec.Raw], timeout_seconds: float | None = None) -> ApiRequest:
@@ -369,13 +389,6 @@ def enqueue_request(queue: str, messages: list[msgspec.Raw], timeout_seconds: fl
         timeout_seconds=timeout_seconds,
         waits_if_full=len(messages) == 1,
     )
-
-
-def seconds_until(deadline: float) -> float | None:
-    """Convert a deadline in event loop time to the `timeout_seconds` of a request."""
-    if deadline == math.inf:
-        return None
-    return max(deadline - asyncio.get_running_loop().time(), 0.001)
 
 
 class Queue:
@@ -465,15 +478,9 @@ class Queue:
         )
         return await self._enqueue(message)
 
-    async def _enqueue(self, message: NewMessage) -> EnqueuedMessage:
-        if message.then:
-            await self.client._check_recipients(message)
-        with producer_span(self.name):
-            [message] = prepare_messages([message])
-            enqueued = await self.client.producer.enqueue(self.name, message)
-        if enqueued.duplicate:
-            warn_of_own_duplicate(self.name, [enqueued])
-        return enqueued
+    def _enqueue(self, message: NewMessage) -> Awaitable[EnqueuedMessage]:
+        self.client._loop.enter()
+        return self.client._direct_enqueues.enqueue(self.name, message)
 
     async def enqueue_many(
         self,

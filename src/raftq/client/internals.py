@@ -1,15 +1,15 @@
 """Gives `raftq.worker` access to the private members of a client. Programs do not use these functions."""
 
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from raftq.client.client import AsyncClient
+from raftq.client.client import AsyncClient, Queue
 from raftq.client.connection.api_request import ApiRequest
 from raftq.client.connection.nodes.cluster_identity import ClusterIdentity
 from raftq.client.connection.request_headers import RequestHeaders
 from raftq.client.connection.request_retries import Patience
 from raftq.client.encoding.codec import Codec
-from raftq.client.models import Job
+from raftq.client.models import EnqueuedMessage, Job, NewMessage
 from raftq.client.operations.queues import QueueDetails
 from raftq.client.settings import QueueState
 from raftq.client.sync import Client
@@ -34,6 +34,20 @@ def call[T](client: Client, operation: Callable[[AsyncClient], Coroutine[Any, An
 def acall[T](client: Client, operation: Callable[[AsyncClient], Coroutine[Any, Any, T]]) -> Coroutine[Any, Any, T]:
     """Like `call`, for a task of another event loop."""
     return client._acall(operation)
+
+
+class AwaitedQueue(Queue):
+    """A queue of a blocking client, whose `enqueue` a task of any event loop may await. Use no other method.
+
+    Pass a body that nobody changes, since the client's thread may encode it later.
+    """
+
+    def __init__(self, client: Client, name: str) -> None:
+        super().__init__(client._wrapped, name)
+        self._loop_thread = client._loop
+
+    def _enqueue(self, message: NewMessage) -> Awaitable[EnqueuedMessage]:
+        return self._loop_thread.aenqueue(self, message)
 
 
 def adopt_identity(client: Client, of: AsyncClient) -> None:

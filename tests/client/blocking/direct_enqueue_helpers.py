@@ -117,7 +117,7 @@ def running_site(monkeypatch, tls=None):
     monkeypatch.setattr(direct_pool, "CONNECT_SECONDS", 90)
     site = Site()
     send = DirectAttempt.send
-    monkeypatch.setattr(DirectAttempt, "send", lambda attempt: site.direct.append(attempt) or send(attempt))
+    monkeypatch.setattr(DirectAttempt, "send", lambda attempt, wait: site.direct.append(attempt) or send(attempt, wait))
     site.loop.call(site.start(tls))
     try:
         yield site

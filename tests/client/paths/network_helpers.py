@@ -41,6 +41,8 @@ class Clock:
 
         call = BackgroundLoop.call
         monkeypatch.setattr(BackgroundLoop, "call", lambda loop, work, *more: call(loop, self._counted(work), *more))
+        acall = BackgroundLoop.acall
+        monkeypatch.setattr(BackgroundLoop, "acall", lambda loop, work: acall(loop, self._counted(work)))
 
     def read(self):
         return self.now

@@ -7,6 +7,7 @@ from contextlib import ExitStack, suppress
 from raftq import Client, Enqueue, NewMessage, OutcomeUnknown, Unavailable
 from raftq.celery.broker import Broker
 from raftq.celery.settings import Settings
+from raftq.client import internals
 from raftq.client.connection.direct_attempt import DirectAttempt
 
 #: Only aiohttp sends this.
@@ -43,7 +44,9 @@ class CallingThread(Sender):
         super().__init__(seeds, monkeypatch)
         self._attempts = []
         send = DirectAttempt.send
-        monkeypatch.setattr(DirectAttempt, "send", lambda attempt: self._attempts.append(attempt) or send(attempt))
+        monkeypatch.setattr(
+            DirectAttempt, "send", lambda attempt, wait: self._attempts.append(attempt) or send(attempt, wait)
+        )
 
     def send(self, number):
         self._attempts.clear()
@@ -51,6 +54,18 @@ class CallingThread(Sender):
 
     def has_sent(self, write):
         return bool(self._attempts)
+
+
+class TaskOfAnotherLoop(CallingThread):
+    def send(self, number):
+        self._attempts.clear()
+        asyncio.run(internals.AwaitedQueue(self.client, "jobs").enqueue(number))
+
+
+class TaskOfOwnLoop(CallingThread):
+    def send(self, number):
+        self._attempts.clear()
+        self.thread.run(self.async_client().queue("jobs").enqueue(number))
 
 
 class LoneEnqueue(Sender):
@@ -122,6 +137,8 @@ class CeleryProducer(Sender):
 
 SENDERS = {
     "calling thread": CallingThread,
+    "task of another loop": TaskOfAnotherLoop,
+    "task of the own loop": TaskOfOwnLoop,
     "lone enqueue": LoneEnqueue,
     "pool": Pool,
     "stream": Stream,

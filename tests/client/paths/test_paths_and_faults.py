@@ -326,7 +326,8 @@ class Cell:
     def outlast_the_timers(self, fault=None):
         uses_own_path = self.send_for(LONGEST_TIMER_SECONDS + 3 * INTERVAL_SECONDS)
         assert self.stored_at(self.network.leader.node) == list(range(self.sent))
-        assert uses_own_path or fault in DIVERTED.get(type(self.sender), ())
+        is_caller = isinstance(self.sender, CallingThread)
+        assert uses_own_path or fault in DIVERTED.get(CallingThread if is_caller else type(self.sender), ())
 
     def stored_at(self, node):
         """Lease the messages that were not returned before."""

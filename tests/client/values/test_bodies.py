@@ -13,8 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftq import Client, NewMessage, NextMessage, Worker
-from raftq.client.blocking.direct_enqueue import _encode_plain
 from raftq.client.encoding.body_encoding import encode
+from raftq.client.producing.direct_enqueue import _encode_plain
 from raftq.testing import Recorder
 
 OFFSETS = st.integers(-12 * 60, 14 * 60).map(lambda minutes: timezone(timedelta(minutes=minutes)))

@@ -19,7 +19,7 @@ from contextvars import copy_context
 from functools import cache, partial
 from typing import Any, Protocol
 
-from raftq.client.connection.event_loop_binding import CLOSED, FORKED, is_setting_up, running_loop
+from raftq.client.connection.event_loop_binding import CLOSED, CLOSED_IN_FLIGHT, FORKED, is_setting_up, running_loop
 from raftq.client.errors import OutcomeUnknown, Unavailable
 from raftq.client.integrations import imported
 from raftq.client.log import LogForwarder
@@ -32,7 +32,6 @@ WAKE_SECONDS = 0.5
 #: Imports in the loop's thread can take seconds on a busy machine. That does not count as being blocked.
 _SET_UP_SECONDS_MAX = 10.0
 
-CLOSED_IN_FLIGHT = "it may have happened or not: the client was closed before the answer came"
 _FINALIZING = (
     "the client cannot work while Python shuts down, as in the `__del__` of a global object: make the call earlier, "
     "such as in a function that you pass to atexit.register"

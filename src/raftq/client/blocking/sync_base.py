@@ -1,7 +1,7 @@
 """Base classes of the blocking client in `client/sync.py`. They run the asyncio client in a background thread.
 
 All behaviour is in the async classes. Each method of `client/sync.py`, which `make docs` generates, submits a coroutine
-to the background thread and waits for its result. Only `SyncQueue.enqueue` has a shortcut: see `direct_enqueue`.
+to the background thread and waits for its result. Only a lone enqueue has a shortcut: see `callers`.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from raftq.client.connection.request_retries import Patience
 from raftq.client.models import EnqueuedMessage, NewMessage
 
 if TYPE_CHECKING:
-    from raftq.client.blocking.direct_enqueue import DirectEnqueues
+    from raftq.client.blocking.callers import BackgroundEnqueues
 
 
 #: Callers wait at least this long before they give up on a blocked background thread, since a busy machine may stall it
@@ -42,7 +42,7 @@ class LoopThread:
         self._background = self._create_background(on_start=lambda: None)
         #: The loop of a parent process -> the loop that has replaced it after the fork.
         self._successors: dict[BackgroundLoop, BackgroundLoop] = {}
-        self._enqueues: DirectEnqueues | None = None
+        self._enqueues: BackgroundEnqueues | None = None
         self._closed = False
 
     def _create_background(self, on_start: Callable[[], None]) -> BackgroundLoop:
@@ -73,23 +73,33 @@ class LoopThread:
         return self._current_background().call(coroutine, on_unclaimed)
 
     def enqueue(self, queue: Queue, message: NewMessage) -> EnqueuedMessage:
-        """Like `run` with `queue._enqueue(message)`, but send from the calling thread if possible."""
+        """Enqueue the message, from the calling thread if possible. Raises RuntimeError after `close`."""
         if self._closed:
             raise RuntimeError(CLOSED)
         background = self._current_background()
         enqueues = self._enqueues
         if enqueues is not None and enqueues.background is background:
-            return enqueues.enqueue(queue, message)
-        return background.call(self._first_enqueue(background, queue, message))
+            return enqueues.enqueue(queue.name, message)
+        return background.call(self._first_enqueue(background, queue.name, message))
 
-    async def _first_enqueue(self, background: BackgroundLoop, queue: Queue, message: NewMessage) -> EnqueuedMessage:
-        """Set up `DirectEnqueues` for this process. No signal handler can interrupt an import in the loop's thread."""
+    def aenqueue(self, queue: Queue, message: NewMessage) -> Awaitable[EnqueuedMessage]:
+        """Like `enqueue`, for a task of another event loop."""
+        if self._closed:
+            raise RuntimeError(CLOSED)
+        background = self._current_background()
+        enqueues = self._enqueues
+        if enqueues is not None and enqueues.background is background:
+            return enqueues.aenqueue(queue.name, message)
+        return background.acall(self._first_enqueue(background, queue.name, message))
+
+    async def _first_enqueue(self, background: BackgroundLoop, queue: str, message: NewMessage) -> EnqueuedMessage:
+        """Set up the lone enqueues of this process. No signal handler can interrupt an import in the loop's thread."""
         with delaying_forks():
-            from raftq.client.blocking.direct_enqueue import DirectEnqueues
+            from raftq.client.blocking.callers import BackgroundEnqueues
 
-        enqueued = await queue._enqueue(message)
+        enqueued = await self._client._enqueue_in_loop(queue, message)
         if self._enqueues is None or self._enqueues.background is not background:
-            self._enqueues = DirectEnqueues(self._client, background)
+            self._enqueues = BackgroundEnqueues(self._client._direct_enqueues, background)
         return enqueued
 
     async def arun[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
@@ -127,7 +137,7 @@ class LoopThread:
         """Close the client, and wait until the background thread has exited."""
         self._closed = True
         if self._enqueues is not None:
-            self._enqueues.hand_over_interrupted_call()
+            self._enqueues.direct.hand_over_interrupted_call()
         self._background.stop(self._client.close)
 
 

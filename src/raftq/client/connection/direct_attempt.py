@@ -1,4 +1,4 @@
-"""The first attempt of a request, which a blocking caller sends from its own thread.
+"""The first attempt of a request, which its caller sends itself, from a thread or a task.
 
 The caller accepts only a prompt and plain success. Otherwise `RequestSender` adopts the attempt, and reads its response
 in the event loop. So this module decides nothing about retries or failover, and never sends a request twice.
@@ -12,6 +12,7 @@ from collections.abc import Callable
 from raftq.client.connection.api_request import ApiRequest
 from raftq.client.connection.http import plain_http
 from raftq.client.connection.http.direct_connection import DirectConnection
+from raftq.client.connection.http.direct_waits import SocketWait
 from raftq.client.connection.http.traffic import Traffic
 from raftq.client.connection.http.transport import Lost, Response
 from raftq.client.connection.nodes.failure_detector import Abandoned
@@ -20,7 +21,7 @@ from raftq.client.connection.response_outcomes import CLUSTER_HEADER, LEADER_HEA
 
 #: How long the caller waits by itself. The failure detector starts that much later.
 WAIT_SECONDS = 0.05
-#: How long the event loop waits for the caller, which may be stuck in a signal handler.
+#: How long the event loop waits for the caller, which may be stuck in a signal handler or a blocked event loop.
 HANDOVER_SECONDS = 0.5
 
 
@@ -41,23 +42,28 @@ class DirectAttempt:
         self._io_lock = threading.Lock()
         self._io_lock.acquire()
 
-    def send(self) -> bytes | None:
-        """In the calling thread: return the body of a plain success, or None if the event loop must continue."""
+    async def send(self, socket_wait: Callable[[DirectConnection], SocketWait]) -> bytes | None:
+        """In the caller: return the body of a plain success, or None if the event loop must continue."""
         connection = self._connection
         connection.send_request(
             self.request.method, self.url + self.request.path, self._headers, self.request.body or b""
         )
         deadline = time.monotonic() + WAIT_SECONDS
         responses = connection.parser.responses
-        while not responses and connection.awaits_response:
-            seconds = deadline - time.monotonic()
-            if seconds <= 0:
-                break
-            self._io_lock.release()
-            connection.wait_for_data(seconds)
-            if not self._io_lock.acquire(blocking=False):
-                return None
-            connection.read_available()
+        wait = socket_wait(connection)
+        with wait:
+            while not responses and connection.awaits_response:
+                seconds = deadline - time.monotonic()
+                if seconds <= 0:
+                    break
+                self._io_lock.release()
+                has_data = await wait.for_data(seconds)
+                if not self._io_lock.acquire(blocking=False):
+                    return None
+                connection.read_available()  # also after a timeout: a loop that was blocked may run its timers first
+                if not has_data:
+                    break
+
         response = responses[0] if responses else None  # it stays there for the event loop, until `end`
         self._io_lock.release()
         if response is None or not self._is_plain_success(response):
@@ -74,7 +80,7 @@ class DirectAttempt:
         return is_plain and response.status in (200, 201) and is_msgpack(response.body)
 
     def end(self) -> None:
-        """In the calling thread, once the event loop can no longer adopt the attempt."""
+        """In the caller, once the event loop can no longer adopt the attempt."""
         self._sender.end_direct(self.attempt_id)
         del self._connection.parser.responses[:1]  # a further response must keep the connection from being reused
         self._connection.release()

@@ -17,6 +17,7 @@ from contextlib import contextmanager
 from types import CodeType, FrameType
 
 CLOSED = "the client is closed: create another one"
+CLOSED_IN_FLIGHT = "it may have happened or not: the client was closed before the answer came"
 FORKED = "the client was used before this process was forked: create one in each process"
 
 #: A fork waits at most this long, since its thread may hold a lock that the other thread needs.

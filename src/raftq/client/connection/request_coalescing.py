@@ -40,10 +40,17 @@ class Coalescer[C: PendingCall](
     def __init__(self, calls_max: int, linger_seconds: float = 0.0) -> None:
         self.loop = asyncio.get_running_loop()
         self.waiting: deque[C] = deque()
+        #: The calls of the latest request.
+        self._sent: list[C] = []
         #: Completed calls with their results, which have not been passed to the callers' futures yet.
         self._undelivered: deque[tuple[C, Any]] = deque()
         self._calls_max = calls_max
         self._linger_seconds = linger_seconds
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether a caller still waits for a request."""
+        return any(not call.future.done() for call in (*self._sent, *self.waiting))
 
     @abstractmethod
     async def send(self, calls: list[C]) -> None:
@@ -62,25 +69,24 @@ class Coalescer[C: PendingCall](
 
     async def run(self) -> None:
         """Send requests until no call is waiting."""
-        calls: list[C] = []
         try:
             await self._linger()
             while self.waiting:
-                calls = self.next_calls()
+                self._sent = self.next_calls()
                 # Resume the remaining callers of the previous request only after the new request has been sent, so that
                 # the cluster works meanwhile. The nested `call_soon` waits two event loop iterations for that.
                 if self._undelivered:
                     self.loop.call_soon(self.loop.call_soon, self.deliver, len(self._undelivered))
-                await self.send(calls)
+                await self.send(self._sent)
                 while self._undelivered and not self._has_enough_calls():
                     self.deliver(CALLERS_PER_STEP)
                     await self._linger()
         except Exception as error:
-            fail_calls((*calls, *self.waiting), error)
+            fail_calls((*self._sent, *self.waiting), error)
         finally:
             self.deliver(len(self._undelivered))
             # calls are still unresolved here only if the event loop is shutting down
-            for call in (*calls, *self.waiting):
+            for call in (*self._sent, *self.waiting):
                 call.future.cancel()
 
     def _has_enough_calls(self) -> bool:

@@ -137,7 +137,7 @@ class RequestSender:
     async def call(self, request: ApiRequest, begun: BegunAttempt | None = None) -> bytes:
         """Send the request, with retries, and return the body of the successful response.
 
-        begun: the first attempt, if a blocking caller has already sent it.
+        begun: the first attempt, if the caller of an enqueue has already sent it.
         Raises Refused, Unavailable or OutcomeUnknown.
         """
         self.loop.enter()
@@ -323,7 +323,7 @@ class RequestSender:
         )
 
     def take_direct(self) -> tuple[str, DirectConnection] | None:
-        """In a calling thread: return the leader's URL and a locked connection, or None if the event loop must send."""
+        """In any thread: return the leader's URL and a locked connection, or None if the event loop must send."""
         leader = self.discovery.direct_leader
         if leader is None or type(self.transport) is not AiohttpTransport:
             return None
@@ -336,12 +336,12 @@ class RequestSender:
         return None if connection is None else (leader, connection)
 
     def begin_direct(self) -> tuple[AttemptId, Headers]:
-        """In a calling thread: return the id and headers of a first attempt. `end_direct` or `call` frees the id."""
+        """In any thread: return the id and headers of a first attempt. `end_direct` or `call` frees the id."""
         attempt_id = self._attempt_ids.take_free()
         headers = for_cluster(self.headers.with_body, self.discovery.cluster.members)
         headers[ATTEMPT_HEADER] = self._attempt_ids.header(attempt_id)
         return attempt_id, headers
 
     def end_direct(self, attempt_id: AttemptId) -> None:
-        """In the calling thread: end an attempt that has succeeded, or was never sent."""
+        """In any thread: end an attempt that has succeeded, or was never sent."""
         self._attempt_ids.give_back(attempt_id)

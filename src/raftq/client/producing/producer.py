@@ -7,7 +7,8 @@ stay in memory only while their callers wait for the response.
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 
 import msgspec
@@ -50,6 +51,13 @@ class Batching(msgspec.Struct, frozen=True, kw_only=True):
             raise ValueError(f"messages_max must be 1 or more, not {self.messages_max}")
 
 
+def seconds_until(deadline: float) -> float | None:
+    """Convert a deadline in event loop time to the `timeout_seconds` of a request."""
+    if deadline == math.inf:
+        return None
+    return max(deadline - asyncio.get_running_loop().time(), 0.001)
+
+
 class _Call(PendingCall):
     message: msgspec.Raw
     #: Event loop time at which the call times out.
@@ -59,7 +67,7 @@ class _Call(PendingCall):
 
 
 class DirectCall(msgspec.Struct, eq=False):
-    """An enqueue whose first attempt a blocking caller sends from its own thread."""
+    """An enqueue whose caller sends the first attempt itself."""
 
     queue: str
     #: Event loop time at which the call times out.
@@ -71,6 +79,9 @@ class DirectCall(msgspec.Struct, eq=False):
     on_handover: Callable[[], None]
 
     async def result(self) -> EnqueuedMessage:
+        """Raises RuntimeError in another event loop, which takes the place of a blocking client's loop at exit."""
+        if asyncio.get_running_loop() is not self.future.get_loop():
+            raise RuntimeError(CLOSED)
         return await self.future
 
     def ignore_result(self) -> None:
@@ -95,6 +106,8 @@ class Producer:
         self._direct_calls: dict[DirectCall, bool] = {}
         #: Queue name -> its coalescer.
         self._coalescers: Coalescers[str, _Call] = Coalescers(lambda queue: _QueueCoalescer(queue, send, batching))
+        #: The started generator of `_cancel_at_loop_end`, once a call was abandoned.
+        self._loop_end: AsyncGenerator[None] | None = None
 
     def enqueue(
         self, queue: str, message: NewMessage, encoded: msgspec.Raw | None = None
@@ -128,6 +141,8 @@ class Producer:
         for call in self._direct_calls.copy():
             self._adopt(call)
         await self._coalescers.flush()
+        if self._loop_end is not None:
+            await self._loop_end.aclose()
 
     def would_send_at_once(self, queue: str) -> bool:
         """In any thread: return whether a message for this queue would have nothing to wait for."""
@@ -138,7 +153,7 @@ class Producer:
         return DirectCall(queue, deadline, self._loop.create_future(), resume, on_handover)
 
     def announce(self, call: DirectCall) -> bool:
-        """In the calling thread: make later messages and `close` wait for the call. Return whether it may be sent."""
+        """In any thread: make later messages and `close` wait for the call. Return whether it may be sent."""
         # Each side writes before it reads, so either this thread sees the event loop's work, or the loop sees the call.
         self._direct_calls[call] = True
         if self.would_send_at_once(call.queue):
@@ -154,6 +169,29 @@ class Producer:
         self._adopt(call)
         call.on_handover()
 
+    def take_over_abandoned(self, call: DirectCall) -> None:
+        """Like `take_over`, for a call whose caller was interrupted or cancelled."""
+        self.take_over(call)
+        call.ignore_result()
+
+        if self._loop_end is None and not self._is_closed:
+            self._loop_end = self._cancel_at_loop_end()
+            with suppress(StopIteration):
+                self._loop_end.asend(None).send(None)
+
+    async def _cancel_at_loop_end(self) -> AsyncGenerator[None]:
+        """`asyncio.run` ends by cancelling all tasks, but misses the coalescer that adopts the call of such a task.
+
+        It closes all started async generators afterwards. Those of the program may still enqueue meanwhile.
+        """
+        try:
+            yield
+        finally:
+            self._loop_end = None
+            if not any(coalescer.is_awaited for coalescer in self._coalescers.values()):
+                self._coalescers.cancel()
+                await self._coalescers.flush()
+
     def _adopt(self, call: DirectCall) -> None:
         if self.withdraw(call):
             self._coalescers[call.queue].waiting.append(_Call(call.future, msgspec.Raw(), call.deadline, call.resume))
@@ -168,6 +206,11 @@ class _QueueCoalescer(Coalescer[_Call]):
         #: The previous request's error, if the cluster was unavailable. Calls that timed out while they waited behind
         #: that request fail with this error.
         self._last_error: Unavailable | None = None
+
+    def _has_enough_calls(self) -> bool:
+        """Do not linger for a lone caller, which can send its next message itself once this coalescer has ended."""
+        serves_lone_caller = len(self._undelivered) == 1 and not self.waiting
+        return serves_lone_caller or super()._has_enough_calls()
 
     def next_calls(self) -> list[_Call]:
         if self.waiting[0].resume is not None:

@@ -27,7 +27,10 @@ class Submission(NamedTuple):
 
     def send(self, client: Any) -> Any:
         """Return the response of a blocking client, or the coroutine of an async client."""
-        queue = client.queue(self.queue)
+        return self.send_to(client.queue(self.queue))
+
+    def send_to(self, queue: Any) -> Any:
+        """Like `send`, with a handle of the submission's queue."""
         if self.is_bulk:
             return queue.enqueue_many(self.messages, atomic=self.atomic)
 

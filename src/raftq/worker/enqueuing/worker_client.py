@@ -256,7 +256,13 @@ class WorkerClient:
         """Like `submit`, for async code."""
         if not submission.messages or await self.astore_in_transaction(submission):
             return [UnsentMessage() for _ in submission.messages]
-        return submission.results_in(await self.with_client(submission.send))
+
+        has_async_client = self._running is not None or isinstance(self._urls(), AsyncClient)
+        if submission.is_bulk or has_async_client:
+            return submission.results_in(await self.with_client(submission.send))
+
+        queue = internals.AwaitedQueue(self._separate_client(), submission.queue)
+        return submission.results_in(await submission.send_to(queue))
 
     def store_in_transaction(self, submission: Submission) -> bool:
         """Return True if the messages now wait for the commit of a transaction, and False if they must be sent."""

@@ -1,4 +1,4 @@
-"""A connection without aiohttp, on which both the event loop and a blocking caller can send.
+"""A connection without aiohttp, on which both the event loop and the caller of an enqueue can send.
 
 asyncio's transports work only in their loop's thread. So this is a non-blocking socket, with TLS in memory buffers as
 in asyncio. Only the holder of `DirectConnection.lock` uses the socket, and nobody waits for that lock.
@@ -97,7 +97,7 @@ class DirectConnection:
         #: The event loop that polls the socket. Polling continues between its requests, which saves system calls.
         self._polling_loop: asyncio.AbstractEventLoop | None = None
         self._readable: asyncio.Future[None] | None = None
-        self._descriptor = connected.fileno()
+        self.descriptor = connected.fileno()
         # Ctrl-C can strike anywhere, so that the holder of the lock never closes the socket.
         when_dropped = weakref.finalize(self, connected.close)
         when_dropped.atexit = False
@@ -157,7 +157,7 @@ class DirectConnection:
     def wait_for_data(self, seconds: float) -> bool:
         """This changes no state, so the event loop may take the connection over meanwhile."""
         poller = select.poll()  # not shared, since a signal handler can run inside `poll` and enqueue
-        poller.register(self._descriptor, select.POLLIN)
+        poller.register(self.descriptor, select.POLLIN)
         return bool(poller.poll(1000 * seconds))
 
     def read_available(self) -> None:
@@ -263,7 +263,7 @@ class DirectConnection:
     def _on_readable(self) -> None:
         readable = self._readable
         if readable is None or readable.done():
-            self._stop_polling()  # the connection is idle, or the data is for a calling thread
+            self._stop_polling()  # the connection is idle, or the data is for a caller that has borrowed it
             return
         self.read_available()
         readable.set_result(None)
@@ -272,7 +272,7 @@ class DirectConnection:
         """Return False if the event loop cannot poll a socket, as on Windows."""
         if self._polling_loop is None:
             try:
-                loop.add_reader(self._descriptor, self._on_readable)
+                loop.add_reader(self.descriptor, self._on_readable)
             except NotImplementedError:
                 return False
             self._polling_loop = loop
@@ -280,7 +280,7 @@ class DirectConnection:
 
     def _stop_polling(self) -> None:
         if self._polling_loop is not None:
-            self._polling_loop.remove_reader(self._descriptor)
+            self._polling_loop.remove_reader(self.descriptor)
             self._polling_loop = None
 
 

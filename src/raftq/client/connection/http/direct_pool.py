@@ -1,8 +1,8 @@
 """The pool of raftq's own connections, which send lone enqueues.
 
 Each node has a stack of idle connections, so no request searches the busy ones. The event loop *takes* a connection off
-the stack, and gives it back after the response. A calling thread must not change the stack, since a signal can stop it
-anywhere. It *borrows* the top connection instead, which stays there, locked.
+the stack, and gives it back after the response. The caller of an enqueue must not change the stack, since a signal can
+stop it anywhere. It *borrows* the top connection instead, which stays there, locked.
 """
 
 import asyncio
@@ -43,7 +43,7 @@ class _Node:
             connection = self.idle[position]
             if connection.lock_if_usable(trust):
                 return self.idle.pop(position)
-            if connection.is_expired:  # otherwise a calling thread has borrowed it
+            if connection.is_expired:  # otherwise a caller has borrowed it
                 self.idle.pop(position).close_if_free()
         return None
 

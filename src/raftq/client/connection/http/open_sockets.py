@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 _LOOP_ITERATIONS_MAX = 20
 
 _sockets_of_process: WeakSet[socket.socket] = WeakSet()
+#: The open copies of these sockets' descriptors. Remove a copy before you close it.
+copied_descriptors: set[int] = set()
 
 
 def _drop_inherited_sockets() -> None:
@@ -28,7 +30,9 @@ def _drop_inherited_sockets() -> None:
     Each descriptor is replaced instead of closed, because the inherited event loop still refers to its number.
     """
     descriptors = {each.fileno() for each in _sockets_of_process} - {-1}
+    descriptors |= copied_descriptors
     _sockets_of_process.clear()
+    copied_descriptors.clear()
     if descriptors:
         with suppress(OSError), socket.socket() as unconnected:
             for descriptor in descriptors:
