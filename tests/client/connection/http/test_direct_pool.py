@@ -195,7 +195,7 @@ async def test_a_refusal_is_read_while_the_request_is_still_being_sent(server, m
     send = socket.socket.send
 
     def send_nothing(connected, data):
-        if connected.fileno() == connection._descriptor:
+        if connected.fileno() == connection.descriptor:
             raise BlockingIOError(errno.EAGAIN, "the proxy does not read")
         return send(connected, data)
 
