@@ -20,6 +20,7 @@ from raftq.client.values.losses import (
     first_difference,
     has_bytes_as_text,
     holds_bytes,
+    lacks_bytes,
     reset_attrs_field,
 )
 from raftq.client.values.next_steps import refuse_changes, without_unset_fields
@@ -32,6 +33,8 @@ from raftq.client.values.writing import to_json, to_plain
 Receiver = Literal["caller", "next step", "batch"]
 
 _CONTAINERS: tuple[type[Any], ...] = (*DICTS, list, tuple)
+#: From this length of their JSON, `lacks_bytes` is the faster search in records.
+_MANY_RECORDS_BYTES = 2048
 _CURE = (
     "Give similar classes a tag field, such as `kind: Literal[...]`, and let no validator change a value that it has "
     "already converted"
@@ -159,8 +162,15 @@ def refuse_base64(value: Any, text: bytes, declared: ValueType, receiver: Receiv
         return
 
     with OnlyRefusals():
-        if declared.takes_text_for_bytes(value) or (declared.declares_text and holds_bytes(value)):
+        if declared.takes_text_for_bytes(value) or (declared.declares_text and _has_bytes(value, text, declared)):
             _check_text(declared.kind, value, declared.read(msgspec.json.decode(text)))
+
+
+def _has_bytes(value: Any, text: bytes, declared: ValueType) -> bool:
+    has_many_records = len(text) >= _MANY_RECORDS_BYTES and declared.has_classes_of_program
+    if has_many_records and lacks_bytes(value):
+        return False
+    return holds_bytes(value)
 
 
 def refuse_defaults(result: HandedOver, declared: ValueType, receiver: Receiver) -> None:

@@ -22,11 +22,10 @@ def declares_rows(kind: Any) -> bool:
 
 
 def rows_in(value: Any) -> list[Any]:
-    return list(filter(_is_table_row, _objects_in(value))) if rows.tables_may_exist() else []
+    return [each for each in _objects_in(value) if _is_table(type(each))] if rows.tables_may_exist() else []
 
 
-def _is_table_row(value: Any) -> bool:
-    return rows.is_table(type(value))
+_is_table: Callable[[type], bool] = functools.lru_cache(maxsize=4096)(rows.is_table)
 
 
 def rows_in_model(model: Any) -> list[Any]:
@@ -46,8 +45,9 @@ def has_pending_row(value: Any) -> bool:
 
 def _objects_in(value: Any) -> Iterator[Any]:
     """Like `objects_in`, but yield nothing if the value has no row, and never raise."""
+    kind: Any = type(value)
     with suppress(Exception):  # reading a field may run the program's own code
-        if holds_row(value):
+        if rows.is_row_class(kind) or holds_row(value):
             yield from objects_in(value)
 
 

@@ -14,14 +14,15 @@ from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from types import NoneType
 from typing import Any
 from uuid import UUID
 
 import msgspec
 
 from raftq.client.values.changes import paired_parts
-from raftq.client.values.records import DICTS, objects_in
-from raftq.client.values.rows import unloaded_attributes
+from raftq.client.values.records import DICTS, classes_in, field_names, objects_in
+from raftq.client.values.rows import is_row_class, unloaded_attributes
 from raftq.client.values.type_facts import JSON_TYPES, has_part, union_members
 from raftq.client.values.writing import MASK, to_json_value
 
@@ -35,6 +36,8 @@ _BINARY_STARTS = (0xC4, 0xC5, 0xC6)
 _encode_known_types = msgspec.msgpack.Encoder(enc_hook=lambda _: None).encode
 #: `holds_bytes` saves the work of converting these.
 _KEPT = (datetime, date, time, timedelta, UUID, Decimal)
+#: An instance of exactly one of these classes has no bytes, unless `classes_in` finds them among its items.
+_WITHOUT_BYTES = frozenset((str, int, float, bool, NoneType, dict, list, tuple, set, frozenset, *_KEPT))
 
 LOSSES = (
     "JSON loses excluded fields, masked secrets, NaN, infinity, the input of one-way serializers, and which of two "
@@ -62,6 +65,30 @@ def holds_bytes(value: Any) -> bool:
     with suppress(TypeError, ValueError, RecursionError):
         return bool(copy(builtin_types=_KEPT) != copy(builtin_types=(*_KEPT, bytes, bytearray)))
     return any(isinstance(each, bytes | bytearray) for each in objects_in(value))
+
+
+def lacks_bytes(value: Any) -> bool:
+    """Return True only if no field or item of the value is bytes. The keys of a dict do not count.
+
+    For many records, this is faster than `holds_bytes`, whose search often takes a number for the start of bytes.
+    """
+    with suppress(Exception):  # reading a field may run the program's own code
+        return all(map(_hides_no_bytes, classes_in(value)))
+    return False
+
+
+@functools.lru_cache(maxsize=1024)
+def _hides_no_bytes(kind: type) -> bool:
+    """Return whether an instance is no bytes, and `classes_in` may read all its parts."""
+    if kind in _WITHOUT_BYTES:
+        return True
+    if issubclass(kind, bytes | bytearray | Mapping | list | tuple | deque):
+        return False
+
+    if (names := field_names(kind)) is None:
+        return issubclass(kind, Enum)
+    has_private_field = any(name.startswith("_") for name in names)
+    return not (has_private_field or hasattr(kind, "model_fields") or is_row_class(kind))
 
 
 def has_bytes_as_text(declared: Any, sent: Any, received: Any) -> bool:

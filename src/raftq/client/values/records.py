@@ -5,15 +5,21 @@ import dataclasses
 import functools
 import inspect
 from collections import deque
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from itertools import chain, compress, repeat
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import chain, compress, count, repeat
 from operator import is_, methodcaller
+from types import NoneType
 from typing import Any
 
 from raftq.client.values.rows import is_row_class, unloaded_attributes
 
 #: The classes that JSON writes as an object of their items. Python 3.14 has no `frozendict`.
 DICTS: tuple[type[dict[Any, Any]], ...] = (dict, getattr(builtins, "frozendict", dict))
+_SCALARS = (str, int, float, NoneType)
+_COLLECTIONS = (list, tuple, set, frozenset, deque)
+#: On this many outer levels, `classes_in` does not note the records that it has seen, which would cost as much as
+#: reading them. A record that recurs is then read again, and a cycle ends on a later level.
+_UNTRACKED_LEVELS = 3
 
 
 def _field_names(kind: type) -> Sequence[str] | None:
@@ -51,59 +57,76 @@ def objects_in(value: Any, *, nested: bool = True) -> Iterator[Any]:
     pending = [value]
     seen = set[int]()
     for item in pending:
-        if item is None or isinstance(item, str | int | float) or id(item) in seen:
+        if isinstance(item, _SCALARS) or id(item) in seen:
             continue
         seen.add(id(item))
         yield item
 
         kind: Any = type(item)
-        if (names := field_names(kind)) is not None:
-            if is_row_class(kind):  # reading an unloaded column would start a query
-                unloaded = unloaded_attributes(item)
+        if (names := _public_names(kind)) is not None:
+            if unloaded := unloaded_attributes(item):  # reading an unloaded column would start a query
                 names = [name for name in names if name not in unloaded]
             if nested:
-                pending += [getattr(item, name, None) for name in names if not name.startswith("_")]
+                pending += map(getattr, repeat(item), names, repeat(None))
         elif isinstance(item, Mapping):
             pending += item.values()
-        elif isinstance(item, list | tuple | set | frozenset | deque):
+        elif isinstance(item, _COLLECTIONS):
             pending += item
 
 
+@functools.lru_cache(maxsize=4096)
+def _public_names(kind: type) -> Sequence[str] | None:
+    names = field_names(kind)
+    return None if names is None else [name for name in names if not name.startswith("_")]
+
+
 def holds_row(value: Any) -> bool:
-    """Return whether `objects_in` would yield a row.
+    """Return whether `objects_in` would yield a row."""
+    return any(map(is_row_class, classes_in(value)))
+
+
+def classes_in(value: Any) -> Iterator[type]:
+    """Yield the class of each object that `objects_in` visits, including the scalars. A class may be repeated.
 
     This is many times as fast, since Python runs once for each class on a level of the value, and not for each item.
+    A class is yielded before the fields of its instances are read. So stop at a row, which could start a query.
     """
     seen: dict[int, Any] = {}  # the values keep their ids from being reused
     level = [value]
-    while level:
-        kinds = list(map(type, level))
-        distinct = set(kinds)
-        if any(map(is_row_class, distinct)):
-            return True
+    for depth in count():
+        kinds = set(map(type, level))
+        yield from kinds
 
         next_level: list[Any] = []
-        for kind in filter(_is_holder_class, distinct):
-            holders = list(compress(level, map(is_, kinds, repeat(kind))))
-            unseen = dict(zip(map(id, holders), holders, strict=True))
-            for number in unseen.keys() & seen.keys():
-                del unseen[number]
-            seen |= unseen
-            next_level += _items_of(kind, unseen.values())
+        for kind in filter(_is_holder_class, kinds):
+            holders = level if len(kinds) == 1 else list(compress(level, map(is_, map(type, level), repeat(kind))))
+            if depth >= _UNTRACKED_LEVELS or _public_names(kind) is None:
+                holders = _take_unseen(holders, seen)
+            for items in _items_of(kind, holders):
+                next_level += items
+
+        if not next_level:
+            return
         level = next_level
-    return False
 
 
-def _items_of(kind: type, holders: Collection[Any]) -> Iterator[Any]:
-    """Return the fields or the items of these instances of one class."""
-    if (names := field_names(kind)) is not None:
-        public_names = (name for name in names if not name.startswith("_"))
-        return chain.from_iterable(map(getattr, holders, repeat(name), repeat(None)) for name in public_names)
+def _take_unseen(holders: list[Any], seen: dict[int, Any]) -> list[Any]:
+    unseen = dict(zip(map(id, holders), holders, strict=True))
+    for number in unseen.keys() & seen.keys():
+        del unseen[number]
+    seen |= unseen
+    return list(unseen.values())
+
+
+def _items_of(kind: type, holders: list[Any]) -> Iterable[Iterable[Any]]:
+    """Return the values of each field of these instances of one class, or else all their items."""
+    if (names := _public_names(kind)) is not None:
+        return (map(getattr, holders, repeat(name), repeat(None)) for name in names)
     if issubclass(kind, Mapping):
-        return chain.from_iterable(map(methodcaller("values"), holders))
-    return chain.from_iterable(holders)
+        return [chain.from_iterable(map(methodcaller("values"), holders))]
+    return [chain.from_iterable(holders)]
 
 
 @functools.lru_cache(maxsize=4096)
 def _is_holder_class(kind: type) -> bool:
-    return issubclass(kind, Mapping | list | tuple | set | frozenset | deque) or field_names(kind) is not None
+    return issubclass(kind, (Mapping, *_COLLECTIONS)) or field_names(kind) is not None

@@ -9,11 +9,13 @@ Nothing here reads a column, since reading one that is not loaded starts a query
 import functools
 import sys
 from collections.abc import Callable, Iterable, Iterator, Set
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from decimal import Decimal
 from typing import Any, NamedTuple
 
 from raftq.client.integrations import imported
+
+_NO_NAMES: Set[str] = frozenset()
 
 
 def may_exist() -> bool:
@@ -59,8 +61,8 @@ def is_expired(row: Any) -> bool:
 def unloaded_attributes(value: Any) -> Set[str]:
     """Return the columns and relationships of a row that hold no value. Any other object has none."""
     state = _state_of(value)
-    if state is None:
-        return frozenset()
+    if state is None or state.mapper.class_manager.keys() <= vars(value).keys():
+        return _NO_NAMES
 
     # A copy of a row shares the state of its original, which knows no values once the original is freed.
     unloaded: Set[str] = (state.unloaded | _missing_columns(state)) - vars(value).keys()
@@ -78,20 +80,25 @@ def unloaded_columns(value: Any) -> list[str]:
     return [name for name, field in fields.items() if name in unloaded and not field.exclude]
 
 
-@contextmanager
-def with_primary_keys(rows: Iterable[Any]) -> Iterator[None]:
+def with_primary_keys(rows: Iterable[Any]) -> AbstractContextManager[None]:
     """Lend each row its primary key, if that is unloaded. The row knows it without a query."""
-    lent = []
+    missing = []
+    for row in rows:
+        state = _state_of(row)
+        for name, key in zip(_key_names(state.mapper), state.identity or (), strict=False):
+            if name not in vars(row):
+                missing.append((row, name, key))
+    return _lending(missing) if missing else nullcontext()
+
+
+@contextmanager
+def _lending(keys: list[tuple[Any, str, Any]]) -> Iterator[None]:
     try:
-        for row in rows:
-            state = _state_of(row)
-            for name, key in zip(_key_names(state.mapper), state.identity or (), strict=False):
-                if name not in vars(row):
-                    vars(row)[name] = key
-                    lent.append((row, name))
+        for row, name, key in keys:
+            vars(row)[name] = key
         yield
     finally:
-        for row, name in lent:
+        for row, name, _ in keys:
             vars(row).pop(name, None)
 
 
@@ -100,8 +107,10 @@ def convert_columns(row: Any) -> None:
     kind: Any = type(row)
     values = vars(row)
     for name in row.model_fields_set & values.keys():
-        with suppress(Exception):  # an annotation is arbitrary code
+        try:  # noqa: SIM105 - `suppress` would cost as much as the conversion
             values[name] = _column_reader(kind, name)(values[name])
+        except Exception:  # noqa: S110 - an annotation is arbitrary code
+            pass
 
 
 def unload_missing(row: Any) -> None:
@@ -156,7 +165,7 @@ def _column_reader(kind: Any, name: str) -> Callable[[Any], Any]:
         validate = imported("pydantic").TypeAdapter(kind.model_fields[name].annotation).validate_python
 
         def read(value: Any) -> Any:
-            if loaded is str or isinstance(value, dict | list):
+            if loaded is str or isinstance(value, (dict, list)):
                 return value
             converted = validate(value)
             if loaded is Decimal and isinstance(value, str) and type(converted) in (int, float):
@@ -187,4 +196,10 @@ def _loaded_class(sql_type: Any) -> Any:
 
 def _state_of(value: Any) -> Any:
     kind: Any = type(value)
-    return imported("sqlalchemy").inspect(value, raiseerr=False) if is_row_class(kind) else None
+    return _sqlalchemy().inspect(value, raiseerr=False) if is_row_class(kind) else None
+
+
+@functools.cache
+def _sqlalchemy() -> Any:
+    """Call this only for a row, which proves that the import has finished."""
+    return imported("sqlalchemy")

@@ -20,6 +20,15 @@ from raftq.client.values.unset_fields import without_unset
 from raftq.client.values.writing import encode_hook, to_plain
 
 
+class RoundTrip(NamedTuple):
+    """The JSON form of an argument, and the value that a worker reads from it."""
+
+    plain: Any
+    received: Any
+    #: `first_change` has already compared `received` with the argument, and has found no change.
+    is_known_equal: bool = False
+
+
 class ValueType:
     """An annotation. One that cannot be converted counts as `Any`, which takes plain JSON values."""
 
@@ -98,12 +107,22 @@ class ValueType:
     def write(self, value: Any) -> Any:
         """Return the JSON form of an argument. Raises like `to_plain`."""
         plain = to_plain(value)
+        trip = self._without_unset(value, plain)
+        return plain if trip is None else trip.plain
+
+    def round_trip(self, value: Any) -> RoundTrip:
+        """Take the steps of `write` and `read`, without reading the same JSON twice. Raises like both."""
+        plain = to_plain(value)
+        return self._without_unset(value, plain) or RoundTrip(plain, self.read(plain))
+
+    def _without_unset(self, value: Any, plain: Any) -> RoundTrip | None:
+        """Return None unless the value has unset fields, and arrives equal without them."""
         if self.has_models:
             with suppress(Exception):  # a union or a validator may need the unset fields
                 sparse = without_unset(value, plain)
-                if sparse != plain and first_change(value, self.read(sparse), "") is None:
-                    return sparse
-        return plain
+                if sparse != plain and first_change(value, received := self.read(sparse), "") is None:
+                    return RoundTrip(sparse, received, is_known_equal=True)
+        return None
 
     def loses_class(self, sent: Any, received: Any) -> bool:
         """An annotated subclass of dict, such as a Counter, would arrive as an equal plain dict."""

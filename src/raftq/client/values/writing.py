@@ -139,7 +139,7 @@ def encode_hook(value: Any) -> Any:
     Raises TypeError for an unsupported type. Any error in the program's own `model_dump` is converted to a ValueError,
     because it could be a SystemExit, which would stop the event loop.
     """
-    if isinstance(value, DecodedText | DecodedBytes | EncodedSignal):
+    if isinstance(value, (DecodedText, DecodedBytes, EncodedSignal)):
         return str(value) if isinstance(value, str) else bytes(value)
     if type(value).__module__ == "pydantic.networks":  # such as HttpUrl, outside a model
         return str(value)

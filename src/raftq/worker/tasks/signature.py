@@ -20,7 +20,7 @@ from raftq.client.values.changes import Change, are_identical, first_change, is_
 from raftq.client.values.dropped_fields import declared_names
 from raftq.client.values.error_texts import describe, unknown_name
 from raftq.client.values.type_facts import union_members
-from raftq.client.values.value_type import ValueType
+from raftq.client.values.value_type import RoundTrip, ValueType
 from raftq.client.values.writing import to_plain
 from raftq.requests import TYPE_NOTES
 from raftq.worker.arguments.annotations import (
@@ -222,18 +222,19 @@ class TaskSignature:
         value_type = self._type_of(self._parameter_for(key) or key, is_plain=is_json_scalar(value))
         if value_type.has_rows and columns.passes_on_unloaded(value):
             call.converted.add(key + _UNLOADED)
-            plain = to_plain(value)  # an unset column would count as unloaded too
+            complete = to_plain(value)  # an unset column would count as unloaded too
+            trip = RoundTrip(complete, value_type.read(complete))
         else:
-            plain = value_type.write(value)
+            trip = value_type.round_trip(value)
 
-        received = value_type.read(plain)
+        plain, received, is_known_equal = trip
         if are_identical(value, plain, received):
             call.body[key] = plain
             return
 
         note = None
         restored = plain
-        change = first_change(value, received, key)
+        change = None if is_known_equal else first_change(value, received, key)
         if change is not None:
             note, restored, received = _with_note(value_type, key, value, plain, received, change)
         if value_type.has_times:
