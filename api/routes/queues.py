@@ -337,6 +337,15 @@ def _response_value(option: QueueOption, stored: int | None) -> Any:
     return value / 1000 if value is not None and option.setting.endswith("_seconds") else value
 
 
+def _option_fields(options: Mapping[str, int]) -> dict[str, Any]:
+    """Return the field of a response for each of `OPTIONS`."""
+    return {option.setting: _response_value(option, options.get(name)) for name, option in OPTIONS.items()}
+
+
+#: Most queues have no options, and a list has many queues.
+_DEFAULT_OPTION_FIELDS = _option_fields({})
+
+
 def _identity(value: Any) -> Any:
     return value
 
@@ -393,7 +402,7 @@ def queue_response(
         max_messages=settings.max_messages,
         max_bytes=settings.max_bytes,
         max_leased_per_group=settings.max_leased_per_group,
-        **{option.setting: _response_value(option, options.get(name)) for name, option in OPTIONS.items()},
+        **(_option_fields(options) if options else _DEFAULT_OPTION_FIELDS),
         partitions=partitions,
         pause=pause,
         dead_letters_to=target,
