@@ -337,7 +337,15 @@ MoveCallback = Callable[[MessagePosition, bool], None]
 class Hooks:
     """The features of one state machine, and which of them have pending work in the current command."""
 
-    __slots__ = ("by_queue", "features", "move_listeners", "observers", "pending_after_command", "pending_flush")
+    __slots__ = (
+        "by_queue",
+        "dead_letter_listeners",
+        "features",
+        "move_listeners",
+        "observers",
+        "pending_after_command",
+        "pending_flush",
+    )
 
     def __init__(self, queue_of: Callable[[int], QueueRecord | None]) -> None:
         """`queue_of` looks up a queue by its number."""
@@ -345,6 +353,8 @@ class Hooks:
         self.features: tuple[Feature, ...] = ()
         #: The features that override `on_move`.
         self.move_listeners: tuple[Feature, ...] = ()
+        #: The features that override `before_dead_letters`.
+        self.dead_letter_listeners: tuple[Feature, ...] = ()
         #: Objects that only read the tables, and that may differ between nodes. For every queue, their `on_worker_ack`,
         #: `on_auto_ack`, `on_drop` and `before_leftover_delete` are called, before the features' hooks.
         self.observers: tuple[Feature, ...] = ()

@@ -91,7 +91,7 @@ def dead_letter_queue(state: State, meta: Meta, queue: QueueRecord) -> QueueReco
 
     queues_before = state.cluster.queues
     target = get_or_create_queue(state, meta, key)
-    for feature in state.hooks.features:
+    for feature in state.hooks.dead_letter_listeners:
         feature.before_dead_letters(queue, target, is_new=state.cluster.queues > queues_before)
     return target
 

@@ -108,6 +108,9 @@ class State:
         self.hooks.move_listeners = tuple(
             [self.component(kind) for kind in features if kind.on_move is not Feature.on_move]
         )
+        self.hooks.dead_letter_listeners = tuple(
+            [self.component(kind) for kind in features if kind.before_dead_letters is not Feature.before_dead_letters]
+        )
 
     def _after_create(self, queue: QueueRecord) -> None:
         for feature in self.hooks.features:
