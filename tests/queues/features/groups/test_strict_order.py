@@ -350,6 +350,20 @@ def test_stopped_groups_cause_no_scan_in_the_other_groups(driver: Driver, monkey
     assert scans_of_two_jobs() <= before
 
 
+def test_a_job_looks_its_group_up_once_among_the_stopped_groups(
+    stopped: Driver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    read = []
+    get = type(stopped.txn).get
+    monkeypatch.setattr("tests.queues.conftest.table_audit.check", lambda _: None)
+    monkeypatch.setattr(type(stopped.txn), "get", lambda txn, key: read.append(key) or get(txn, key))
+
+    send(stopped, b"healthy", group=b"bob")
+
+    assert drain(stopped) == [b"healthy"]
+    assert sum(key.startswith(STOPPED_GROUP) for key in read) == 1
+
+
 @pytest.mark.parametrize("seed", range(8))
 def test_no_job_starts_before_each_earlier_one_has_succeeded(driver: Driver, seed: int) -> None:
     random = Random(seed)

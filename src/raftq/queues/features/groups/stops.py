@@ -27,6 +27,8 @@ STOP = table(b"\xc5", cleanup_order=197, survives_purge=True)
 #: which its group sorts it.
 PLACE = table(b"\xc6", cleanup_order=198)
 
+#: Maximum number of groups whose lookup is cached. Each job of a queue with stops needs it eight times.
+LOOKUPS_CACHED_MAX: Final = 4_096
 _NUMBER_BYTES: Final = 8
 
 
@@ -68,10 +70,22 @@ class Stops:
         self._txn = state.txn
         #: Original numbers of the queues that may have stops.
         self.queues = set(queues_in(state.txn, STOPPED_GROUP))
+        #: (original number of a queue, group) -> whether it has stopped. Only `add` and `remove` change that while the
+        #: queue exists, and no later queue gets its number.
+        self._lookups: dict[tuple[int, bytes], bool] = {}
 
     def is_stopped(self, queue: QueueRecord, group: bytes) -> bool:
         number = queue.ids_number
-        return number in self.queues and self._txn.get(group_prefix(STOPPED_GROUP, number, group)) is not None
+        if number not in self.queues:
+            return False
+
+        is_stopped = self._lookups.get((number, group))
+        if is_stopped is None:
+            if len(self._lookups) >= LOOKUPS_CACHED_MAX:
+                self._lookups.clear()
+            is_stopped = self._txn.get(group_prefix(STOPPED_GROUP, number, group)) is not None
+            self._lookups[number, group] = is_stopped
+        return is_stopped
 
     def count(self, queue: QueueRecord) -> int:
         """Return the number of stopped groups."""
@@ -104,6 +118,7 @@ class Stops:
         self._txn.put(message_key(STOP, queue.ids_number, group, stop.position[2]), records.encode(stop))
         if not self.is_stopped(queue, group):
             self._txn.put(group_prefix(STOPPED_GROUP, queue.ids_number, group), records.EMPTY)
+            self._lookups.pop((queue.ids_number, group), None)
             self._set_count(queue, self.count(queue) + 1)
 
     def remove(self, queue: QueueRecord, group: bytes, numbers: list[int]) -> None:
@@ -113,6 +128,7 @@ class Stops:
 
         if numbers and not self.numbers(queue, group, 1):
             self._txn.delete(group_prefix(STOPPED_GROUP, queue.ids_number, group))
+            self._lookups.pop((queue.ids_number, group), None)
             self._set_count(queue, self.count(queue) - 1)
 
     def _set_count(self, queue: QueueRecord, count: int) -> None:
