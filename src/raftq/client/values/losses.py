@@ -78,7 +78,7 @@ def lacks_bytes(value: Any) -> bool:
 
 
 @functools.lru_cache(maxsize=1024)
-def _hides_no_bytes(kind: type) -> bool:
+def _hides_no_bytes(kind: Any) -> bool:
     """Return whether an instance is no bytes, and `classes_in` may read all its parts."""
     if kind in _WITHOUT_BYTES:
         return True
