@@ -34,8 +34,12 @@ def start(folder: Path, *, secure: bool = False) -> LocalCluster:
         secure=secure,
         flags=(*LASTING_LEADER, "--archive-seconds=3600"),
     )
-    cluster.start_all()
-    cluster.wait_ready()
+    try:
+        cluster.start_all()
+        cluster.wait_ready(seconds=300)
+    except BaseException:  # its nodes would take the CPU time of all later tests
+        cluster.close(seconds=5)
+        raise
     return cluster
 
 
