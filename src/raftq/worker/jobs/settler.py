@@ -120,7 +120,7 @@ class Settler:
                 context.failures.log(delivery, error, f"no retry is used, {_next_attempt(decision)}", is_retried=True)
                 await release(delivery, decision.delay_seconds, reason=failure_text(error))
                 return "released"
-            return await self.fail(delivery, error, context, retries, decision)
+            return await self.fail(delivery, error, context, retries)
 
         await on_work_done()
         if delivery.settling:
@@ -135,17 +135,9 @@ class Settler:
         return await self._ack(delivery, result, context, dumps)
 
     async def fail(
-        self,
-        delivery: Delivery,
-        error: BaseException,
-        context: HandlerContext,
-        retries: Retries | None = None,
-        decision: Decision | None = None,
+        self, delivery: Delivery, error: BaseException, context: HandlerContext, retries: Retries | None = None
     ) -> DeliveryOutcome:
-        """Handle a failed job: retry the message, or dead-letter it after its last retry.
-
-        decision: what `decide` has returned for this error without the queue's settings, if the caller has asked it.
-        """
+        """Handle a failed job: retry the message, or dead-letter it after its last retry."""
         if isinstance(error, LeaseLost) and lease_of(delivery).is_lost:
             raise error  # not a failure: the job was stopped, for example because the message was cancelled
         if delivery.settling:
@@ -160,7 +152,7 @@ class Settler:
                 if (await context.client.batch(delivery.batch).wait(0)).is_cancelled:
                     await context.client.cancel_message(delivery.queue, delivery.id)
             await delivery.extend()  # raises LeaseLost if this part was cancelled too, which is not a failure
-        return await self._retry_or_reject(delivery, failure_text(error), context, error, retries, decision)
+        return await self._retry_or_reject(delivery, failure_text(error), context, error, retries)
 
     async def _leave_to_another_release(
         self, delivery: Delivery, error: UnknownKind, context: HandlerContext
@@ -270,16 +262,13 @@ class Settler:
         context: HandlerContext,
         error: BaseException | None,
         retries: Retries | None,
-        decision: Decision | None = None,
     ) -> DeliveryOutcome:
         """Nack the message, or reject it after its last retry. Without an `error`, no job has run: see `give_up`."""
         handler = self._handler
         cause = Rejected(reason) if error is None else error
         if retries is None:
             retries, _ = await handler.options(delivery, context)
-        if decision is None:
-            decision = decide(cause, delivery, retries)
-        if decision.action == "dead letter":
+        if decide(cause, delivery, retries).action == "dead letter":
             try:
                 settings = await self._settings_for_reject(delivery, context.client)
             except (Unavailable, Refused) as failure:
