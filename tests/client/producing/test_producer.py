@@ -288,3 +288,23 @@ def test_a_refusal_can_be_copied() -> None:
 def test_a_request_without_room_for_a_message_is_refused() -> None:
     with pytest.raises(ValueError, match="messages_max must be 1 or more, not 0"):
         Batching(messages_max=0)
+
+
+@pytest.mark.parametrize("turns", [1, 2, 3])
+async def test_a_queue_takes_messages_again_after_the_program_has_cancelled_all_new_tasks(
+    watched: Watched, turns: int
+) -> None:
+    queue = watched.client.queue("jobs")
+    before = asyncio.all_tasks()
+    first = asyncio.create_task(queue.enqueue("cancelled"))
+    for _ in range(turns):
+        await asyncio.sleep(0)
+
+    tasks = asyncio.all_tasks() - before
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(first, *tasks, return_exceptions=True)
+
+    async with asyncio.timeout(60):
+        await queue.enqueue("later")
+    assert "later" in await stored(watched.client)

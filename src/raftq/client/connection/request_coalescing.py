@@ -14,6 +14,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from contextvars import Context
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -86,8 +87,11 @@ class Coalescer[C: PendingCall](
         finally:
             self.deliver(len(self._undelivered))
             # calls are still unresolved here only if the event loop is shutting down
-            for call in (*self._sent, *self.waiting):
-                call.future.cancel()
+            self.cancel_calls()
+
+    def cancel_calls(self) -> None:
+        for call in (*self._sent, *self.waiting):
+            call.future.cancel()
 
     def _has_enough_calls(self) -> bool:
         """Return whether the next request is worth sending before the remaining callers have resumed."""
@@ -125,8 +129,15 @@ class Coalescers[K: Hashable, C: PendingCall](dict[K, Coalescer[C]]):
         # The task serves many callers, so it must not inherit the context variables of the current caller.
         task = coalescer.loop.create_task(self._run(key, coalescer), context=Context())
         self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(partial(self._on_end, key, coalescer))
         return coalescer
+
+    def _on_end(self, key: K, coalescer: Coalescer[C], task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        was_cancelled_before_start = self.get(key) is coalescer
+        if was_cancelled_before_start:
+            del self[key]
+            coalescer.cancel_calls()
 
     async def _run(self, key: K, coalescer: Coalescer[C]) -> None:
         try:
