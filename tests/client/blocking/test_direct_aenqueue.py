@@ -214,6 +214,20 @@ def test_a_loop_that_was_blocked_beyond_the_timeout_still_gets_its_success(site,
     assert program.run(program.queue.enqueue("ada")).id == site.stored()[0].id
 
 
+def test_a_success_counts_if_another_thread_adopts_its_call_after_the_timeout(site, other, monkeypatch):
+    monkeypatch.setattr(direct_attempt, "HANDOVER_SECONDS", 0.2)
+    [connection] = idle_connections(other.client._transport)
+    task = other.begin("ada")
+    assert connection.wait_for_data(90)
+
+    [call] = other.client._producer._direct_calls
+    call.deadline = 0.0
+    with ThreadPoolExecutor() as threads:
+        threads.submit(other.blocking.queue("jobs").enqueue, "bob").result()
+
+    assert other.finish(task).id == site.stored()[0].id
+
+
 def test_close_waits_for_the_retry_of_an_unfinished_call(site, program):
     async def fail_after_adoption(_forward):
         await until(lambda: not program.client._producer._direct_calls)

@@ -87,10 +87,9 @@ class DirectAttempt:
 
     async def finish(self, traffic: Traffic, seconds: float, on_unusual_response: Callable[[], None]) -> Response:
         """In the event loop: return the response. Raises Lost."""
-        deadline = asyncio.get_running_loop().time() + seconds
         try:
-            async with asyncio.timeout_at(deadline):
-                await self._take_over()
+            await self._take_over()  # even after the call's timeout, since its response may have arrived
+            deadline = asyncio.get_running_loop().time() + seconds
             response = await self._connection.finish(traffic, deadline, on_unusual_response)
         except OSError as error:
             raise Lost(str(error) or type(error).__name__) from error
