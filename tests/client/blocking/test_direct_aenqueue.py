@@ -216,6 +216,7 @@ def test_a_loop_that_was_blocked_beyond_the_timeout_still_gets_its_success(site,
 
 def test_a_success_counts_if_another_thread_adopts_its_call_after_the_timeout(site, other, monkeypatch):
     monkeypatch.setattr(direct_attempt, "HANDOVER_SECONDS", 0.2)
+    monkeypatch.setattr(direct_attempt, "WAIT_SECONDS", 0.2)
     [connection] = idle_connections(other.client._transport)
     task = other.begin("ada")
     assert connection.wait_for_data(90)
