@@ -66,7 +66,7 @@ def test_a_stopped_group_names_its_failed_job_and_skips_it(page: Any, url: str, 
     client.reject("accounts", [failed.receipt])
     assert client.lease("accounts") == []
 
-    page.get_by_role("link", name="Groups").click()
+    page.get_by_role("link", name="Groups", exact=True).click()
     row = page.get_by_role("row").filter(has_text="stopped at a failed job")
     row.get_by_role("link", name=failed.id).wait_for()
     row.get_by_role("button", name="Skip").click()
