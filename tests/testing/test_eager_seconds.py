@@ -143,3 +143,9 @@ async def test_a_read_after_the_enqueue_of_a_plain_client_lets_no_time_pass():
         async with AsyncClient() as client:
             await client.queue("other").enqueue(1)
         assert [(await late.astatus()).state for _ in range(2)] == ["delayed"] * 2
+
+
+async def test_a_lone_aenqueue_runs_its_job_at_once():
+    with Recorder(run=worker):
+        await plain.aenqueue("now")
+        assert done == ["now"]

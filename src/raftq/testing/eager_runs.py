@@ -14,7 +14,13 @@ from raftq.worker.enqueuing.worker_client import WorkerClient
 #: The methods that send a request or store a message, without any patch. They return False if they have done neither.
 _METHODS = {
     name: getattr(WorkerClient, name)
-    for name in ("with_client", "with_client_blocking", "store_in_transaction", "astore_in_transaction")
+    for name in (
+        "with_client",
+        "with_client_blocking",
+        "send_from_task",
+        "store_in_transaction",
+        "astore_in_transaction",
+    )
 }
 
 #: Runs the jobs that are due within the given seconds, or with None all jobs.

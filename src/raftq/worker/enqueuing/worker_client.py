@@ -261,8 +261,11 @@ class WorkerClient:
         if submission.is_bulk or has_async_client:
             return submission.results_in(await self.with_client(submission.send))
 
-        queue = internals.AwaitedQueue(self._separate_client(), submission.queue)
-        return submission.results_in(await submission.send_to(queue))
+        return submission.results_in(await self.send_from_task(submission))
+
+    async def send_from_task(self, submission: Submission) -> Any:
+        """Send one message with the blocking client, from the caller's own event loop if that is possible."""
+        return await submission.send_to(internals.AwaitedQueue(self._separate_client(), submission.queue))
 
     def store_in_transaction(self, submission: Submission) -> bool:
         """Return True if the messages now wait for the commit of a transaction, and False if they must be sent."""
