@@ -17,7 +17,12 @@ pytestmark = pytest.mark.sweep
         ("src/raftq/client/deleted.py", {"tests/client"}),
         (
             "src/raftq/common/units.py",
-            {"tests/common", "tests/release/test_node_compose_file.py", "tests/release/test_worker_services.py"},
+            {
+                "tests/browser/test_units.py",
+                "tests/common",
+                "tests/release/test_node_compose_file.py",
+                "tests/release/test_worker_services.py",
+            },
         ),
         ("pyproject.toml", {"tests"}),
     ],

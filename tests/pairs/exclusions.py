@@ -90,6 +90,7 @@ INEXPRESSIBLE = [
     # Only a queue with a limit can pause a group, and a strict one treats that as a stop. No worker can empty it.
     f"failure=held group, queue={'|'.join(name for name in QUEUE if not name.startswith('ordered'))}",
     "failure=held group, group=none",
+    f"failure=held group, {_TASKS}|Celery task",  # their calls have no group
     "failure=held group, handler=Recorder",
     "failure=held group, event=ack + replay",
     "failure=held group, meanwhile=*",

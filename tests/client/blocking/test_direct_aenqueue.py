@@ -218,7 +218,9 @@ def test_a_success_counts_if_another_thread_adopts_its_call_after_the_timeout(si
     monkeypatch.setattr(direct_attempt, "HANDOVER_SECONDS", 0.2)
     monkeypatch.setattr(direct_attempt, "WAIT_SECONDS", 0.2)
     [connection] = idle_connections(other.client._transport)
+    released = hold_response(site)
     task = other.begin("ada")
+    released.set()
     assert connection.wait_for_data(90)
 
     [call] = other.client._producer._direct_calls
