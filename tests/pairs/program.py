@@ -87,6 +87,7 @@ class Reply(StrEnum):
     DONE = SECRET
     CANCELLED = "cancelled"
     NEVER_CLOSED = "never closed"
+    FAILED_FAST = "failed fast"
 
 
 type Pair[T] = tuple[T, T]
