@@ -38,7 +38,7 @@ _CALLS_AFTER_OVERLAP = 3
 
 
 class EnqueueClient(Protocol):
-    """What `DirectEnqueues` needs of `AsyncClient`, which imports this module."""
+    """The part of `AsyncClient` that `DirectEnqueues` uses. Importing that class here would form a cycle."""
 
     _coding: PayloadCodec
     _producer: Producer
