@@ -78,7 +78,7 @@ RUN_BY = {
     "docs/integrations/hosts.md": "tests/cluster/test_worker_in_fastapi.py",
     "docs/operating/by-hand.md": "tests/cluster/test_secret_rotation.py",
     "docs/reference/cli.md": "tests/cluster/test_cli.py",
-    "docs/reference/task-rules.md": "tests/released/test_task_format.py",
+    "docs/reference/values.md": "tests/released/test_task_format.py",
     "docs/writing-jobs/deploy.md": "tests/docs/test_deploy.py",
     "docs/writing-jobs/models.md": "tests/docs/test_models.py",
     "docs/integrations/django.md": "tests/django/test_documented.py",

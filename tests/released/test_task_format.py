@@ -108,7 +108,7 @@ def test_described_keys_have_their_released_form():
 
 
 def test_the_message_in_the_reference_is_that_of_its_call():
-    [block] = blocks.of(blocks.ROOT / "docs/reference/task-rules.md")
+    [block] = blocks.of(blocks.ROOT / "docs/reference/values.md")
     untyped_bill = Worker().task(name="shop.bill")(lambda order: order)
     message = untyped_bill.message(order={"total": Decimal("9.90"), "ids": [7, UUID(int=1)]})
     assert json.loads(block.text) == {"attributes": message.attributes, "body": message.body}

@@ -94,7 +94,7 @@ def test_the_simulation_varies_an_option_or_says_why_not(name):
 
 @OPTIONS
 def test_the_reference_lists_an_option(name, pytestconfig):
-    assert f"\n| `{name}` |" in (pytestconfig.rootpath / "docs/reference/python-rules.md").read_text()
+    assert f"\n| `{name}` |" in (pytestconfig.rootpath / "docs/reference/worker-rules.md").read_text()
 
 
 def test_type_checkers_see_each_option_of_a_task():

@@ -1,6 +1,6 @@
 """A value arrives equal, is refused, or waits: as an argument, as a result, through a chain, and between releases.
 
-docs/reference/task-rules.md lists the exceptions, each of which logs a warning. VALUE_SEEDS=500 runs more seeds.
+docs/reference/values.md lists the exceptions, each of which logs a warning. VALUE_SEEDS=500 runs more seeds.
 """
 
 import asyncio
