@@ -52,7 +52,7 @@ class Program:
         """Return the task of an enqueue that has sent its request, and has not read a response."""
         loop = loop or self.runner.get_loop()
         task = loop.create_task(self.queue.enqueue(body))
-        loop.call_soon(loop.stop)
+        loop.stop()  # before the run, since uvloop would otherwise give the task a second step
         loop.run_forever()
         return task
 
