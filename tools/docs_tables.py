@@ -1,4 +1,4 @@
-"""Generates the reference tables in docs/ from the code: HTTP API, scopes, settings, exit codes, causes and metrics.
+"""Generates the reference tables in docs/ from the code, such as those of the HTTP API, options and metrics.
 
 `make docs` writes each table between its marker comments, and a test checks that the tables are up to date.
 """
@@ -17,7 +17,7 @@ from raftq.api.route_table import ROUTES
 from raftq.node.exit_codes import Exit, needs_operator
 from raftq.node.metrics import METRICS
 from raftq.node.settings import config_table
-from tools import api_tables
+from tools import api_tables, option_tables
 
 #: Text of the column "Run it again?" for exit codes that need neither a restart nor an operator.
 _NORMAL_EXITS = {Exit.STOPPED: "", Exit.NOT_ALL: "this is the normal end of a `raftq lease` loop"}
@@ -108,6 +108,7 @@ def all_causes() -> str:
 #: The function that generates each table, by (file in docs/, name in the marker comments).
 TABLES: dict[tuple[str, str], Callable[[], str]] = {
     **api_tables.TABLES,
+    **option_tables.TABLES,
     ("reference/api-cluster.md", "scopes"): scopes,
     ("reference/configuration.md", "settings"): config_table.markdown,
     ("reference/exit-codes.md", "exit codes"): exit_codes,

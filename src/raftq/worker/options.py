@@ -22,7 +22,7 @@ _RATE_SECONDS_MAX = 3_600
 
 
 class HandlerOptions(NamedTuple):
-    """`Worker.handler` describes the fields. None means that an option is not set."""
+    """`Worker.handler` describes the fields, also for `make docs`. None means that an option is not set."""
 
     retries: int | None = None
     backoff_seconds: BackoffOption | None = None

@@ -403,46 +403,55 @@ class Worker:
 
         The decorator returns the same function, with added methods such as `enqueue`: see `HandlerFunction`.
 
+        An option that `Worker` takes too has the worker's value as its default. `strict_order` and the options after it
+        are settings of the queue, and apply across all workers. The worker sets them, and takes no job of a queue that
+        lacks one. An operator's number wins.
+
         Args:
-            concurrency: Number of messages that the function processes at once. The default is the worker's
-                setting, as also for the other options that `Worker` takes.
-            retries: Number of attempts after the first. By default, the queue's `max_failures` decides.
+            concurrency: Number of jobs that run at once. The default is the worker's `concurrency` (5), or in
+                processes the number of processes.
+            retries: Number of attempts after the first. The default is 10 for a task, and for a handler one less than
+                the queue's `max_failures`.
             backoff_seconds: Delay before the first retry, which doubles for each further retry. Or a function that
-                takes the number of the failed attempt, from 1, and the exception, and returns the delay. The default
-                is the queue's `backoff`.
+                takes the number of the failed attempt, from 1, and the exception, and returns the delay. The default is
+                the queue's `backoff`.
             retry_on: The exceptions that are worth a retry: a class, a tuple of classes, or a function that takes the
-                exception and returns a bool. Any other exception dead-letters the message at once. Timeouts,
-                crashes and raftq's own errors are always retried.
+                exception and returns a bool. Any other exception dead-letters the message at once. Timeouts, crashes
+                and raftq's own errors are always retried. The default is all exceptions.
             dead_letter_queue: Queue for messages that have used up their retries. If the handler's queue has no
-                `dead_letter_queue`, the worker sets this one. If it has a different one, the worker keeps that and
-                logs a warning. The default is the queue's setting, or else `QUEUE.dead`.
+                `dead_letter_queue`, the worker sets this one. If it has a different one, the worker keeps that and logs
+                a warning. The default is the queue's setting, or else `QUEUE.dead`.
             timeout_seconds: A job that runs longer is cancelled and counts as failed. In a process, the job gets a
-                TimeoutError. A job that keeps running, as in a thread, is abandoned.
-            progress_timeout_seconds: A job that makes no progress for this long fails in the same way, and its process
+                `TimeoutError`. A job that keeps running, as in a thread, is abandoned.
+            progress_timeout_seconds: A job that makes no progress for this long fails as at a timeout, and its process
                 is killed. Each `report`, checkpoint and `heartbeat` of its delivery restarts the time.
-            prefetch, lease_seconds, groups: As for `Queue.consume`.
-            process: Whether the function runs in one of the worker's processes. By default, it does if the worker
+            prefetch: Number of messages to lease in advance. In a process or under `total_concurrency`, it is only an
+                upper bound for the automatic number. The default is automatic.
+            lease_seconds: How soon the messages of a dead worker return to the queue. The job itself may take longer.
+                The default is 30.
+            groups: Lease only messages with one of these group keys. The queue needs `max_leased_per_group`. The
+                default is all groups.
+            process: Whether the function runs in one of the worker's child processes. The default is true if the worker
                 has `processes` and the function is not async.
-            result_seconds: Store the function's return value, a JSON value of up to 64 KiB, for this long: see
-                `result` of `HandlerFunction`. The worker raises the queue's `result_seconds` to this value, unless an
-                operator has set it. By default, only batches and follow-up messages get the result.
-            kind: The kind of message that the function handles, if the queue has several handlers. The default is
-                the name of its body type.
-            circuit_breaker_seconds: The longest outage that uses up no retries. When 5 messages in a row fail at
-                their first attempt, the worker starts only 10 jobs a second and releases failed messages, until a
-                job succeeds or this time has passed. So the function may run more often than `retries` allows. 0
-                disables the circuit breaker.
+            result_seconds: Store the function's return value, a JSON value of up to 64 KiB, for this long: see `result`
+                of `HandlerFunction`. The worker raises the queue's `result_seconds` to this value, unless an operator
+                has set it. Without this option, only batches and follow-up messages get the result.
+            kind: The kind of message that the function handles, if the queue has several handlers. The default is the
+                name of its body type.
+            circuit_breaker_seconds: The longest outage that uses up no retries. When 5 messages in a row fail at their
+                first attempt, the worker starts only 10 jobs a second and releases failed messages, until a job
+                succeeds or this time has passed. So the function may run more often than `retries` allows. 0 disables
+                the circuit breaker.
             keep_log: Copy the last 16 KiB that each attempt logs to the cluster's archive, for `raftq messages show`,
                 the dashboard and `story`. A log that cannot be kept never affects its job.
-            outbox: False makes `enqueue` send at once, even in a Django transaction.
+            outbox: `False` makes `enqueue` send at once, even in a Django transaction.
             strict_order: Run the jobs of a group one after another, and stop the group if one fails for good. Each call
-                needs a group, and can have no priority or delay. This option and the following are settings of the
-                queue, and apply across all workers. The worker sets them, and takes no job of a queue that lacks one.
-                An operator's number wins.
-            max_leased_per_group: The most jobs of one group that run at once. Each call needs a group.
+                needs a group, and can have no priority or delay.
+            max_leased_per_group: The most jobs of one group that run at once, up to 1,000. Each call needs a group.
             fair: Let the groups take turns.
-            max_leased: The most jobs of the queue that run at once.
-            rate_limit, rate_seconds: The most jobs that start in any period of `rate_seconds`, which is 1 by default.
+            max_leased: The most jobs of the queue that run at once, up to 1,000,000.
+            rate_limit: The most jobs that start in any period of `rate_seconds`, up to 1,000,000.
+            rate_seconds: The period of `rate_limit`, from 0.1 to 3,600. The default is 1.
 
         Raises:
             TypeError: The function cannot be a handler, or an option has the wrong type.
