@@ -52,6 +52,7 @@ PROGRAM_PAGES = (
     "docs/writing-jobs/queues.md",
     "docs/integrations/rabbitmq.md",
     "docs/writing-jobs/results.md",
+    "docs/writing-jobs/cancel.md",
     "docs/writing-jobs/retries.md",
     "docs/writing-jobs/schedules.md",
     "docs/writing-jobs/signals.md",

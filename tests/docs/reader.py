@@ -41,7 +41,7 @@ worker = Worker()
 @worker.task
 def work() -> None: ...
 """
-_WAITS_FOR_JOBS = re.compile(r"\.(a?result|wait|watch)\(")
+_WAITS_FOR_JOBS = re.compile(r"\.(a?result|jobs|wait|watch)\(")
 
 
 class Reader:

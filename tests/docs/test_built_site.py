@@ -53,6 +53,8 @@ FIRST_RESULTS = {
     "install": "docs/getting-started/install",
     "pytest": "docs/writing-jobs/testing",
     "async enqueue": "docs/writing-jobs/tasks",
+    "job status for a list": "docs/writing-jobs/results",
+    "cancel a job": "docs/writing-jobs/cancel",
     "handler timeout": "docs/writing-jobs/timeouts",
     "max message size": "docs/reference/limits",
     "enqueue after database commit": "docs/integrations/outbox",
