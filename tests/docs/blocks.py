@@ -44,6 +44,7 @@ PROGRAM_PAGES = (
     "docs/writing-jobs/checkpoints.md",
     "docs/writing-jobs/client.md",
     "docs/getting-started/concepts.md",
+    "docs/writing-jobs/dead-letters.md",
     "docs/writing-jobs/encryption.md",
     "docs/writing-jobs/groups.md",
     "docs/writing-jobs/idempotency.md",

@@ -23,7 +23,8 @@ from tests.docs.programs import Program, is_continuation, module_name, programs_
 #: The headings under which jobs fail on purpose. Anywhere else, a warning in the log fails the test.
 FAILING = {
     "Messages and jobs",
-    "Retries and dead letters",
+    "Retries",
+    "Dead-letter queues (DLQ)",
     "Act after the final failure",
     "Poison messages",
     "Fail single messages",

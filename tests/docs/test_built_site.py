@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.site, pytest.mark.skipif(not SITE, reason="needs the b
 
 #: What a reader searches for -> the pages that must be among the first three results.
 TERMS = {
-    "DLQ": {"docs/writing-jobs/retries"},
+    "DLQ": {"docs/writing-jobs/dead-letters"},
     "idempotency": {"docs/writing-jobs/idempotency"},
     "idempotent": {"docs/writing-jobs/idempotency"},
     "high availability": {"README", "docs/internals/architecture"},
@@ -56,6 +56,7 @@ FIRST_RESULTS = {
     "job status for a list": "docs/writing-jobs/results",
     "cancel a job": "docs/writing-jobs/cancel",
     "handler timeout": "docs/writing-jobs/timeouts",
+    "retry forever": "docs/writing-jobs/retries",
     "max message size": "docs/reference/limits",
     "enqueue after database commit": "docs/integrations/outbox",
     "lost quorum": "docs/operating/disaster-recovery",

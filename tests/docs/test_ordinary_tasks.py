@@ -99,6 +99,17 @@ def test_a_job_is_retried_beyond_the_default_until_it_expires(client: Client, ca
     assert [record.message for record in caplog.records if record.levelname == "ERROR"] == []
 
 
+def test_a_job_that_retries_forever_outlasts_the_default_limits(client: Client) -> None:
+    source = example("retries.md", "Retry forever").replace("retries=", "backoff_seconds=0, retries=")
+    source = source.replace("...", "attempts.append(year); assert len(attempts) == 30")
+    tasks = load(f"attempts = []\n{source}")
+
+    tasks["file_report"].enqueue(2026)
+    work(tasks["worker"])
+    assert len(tasks["attempts"]) == 30
+    assert client.stats("tax-reports")["totals"]["acked"] == 1
+
+
 def test_only_a_dead_job_keeps_its_progress(client: Client) -> None:
     worker = Worker()
 

@@ -83,7 +83,8 @@ async def test_new_jobs_run_while_retries_fill_their_own_slots(client):
             raise TimeoutError
         return Mock()
 
-    [source] = blocks("retries.md", "Keep retries from delaying new jobs")
+    recipes = programs_of("examples/recipes.md")
+    [source] = [each.text for each in recipes if each.heading == "Keep retries from delaying new jobs"]
     tasks = load(source, urlopen=urlopen)
     urls = [f"down-{number}" for number in range(8)]
     async with at_work(tasks.worker):
