@@ -30,6 +30,7 @@ FAILING = {
     "Fail single messages",
     "When a step fails",
     "Stop at the first failure",
+    "Tell the user what has happened",
     "Long jobs and checkpoints",
     "Stop a slow job",
     "Survive an outage",
