@@ -55,6 +55,13 @@ class BulkResult[R]:
     def succeed(self, message: object, result: R) -> None:
         """Mark one message as finished, and give it its result.
 
+        The result is sent as it is after the handler's call, so you may fill in an id later. But if the result or a
+        part of it was given repeatedly with differing values, each message gets the value at its own `succeed`, and a
+        change after the last `succeed` logs a warning.
+
+        Views of NumPy with the same address and strides are the same part. If one row of a buffer is reused, all its
+        rows count as reused. A row of SQLAlchemy is never copied.
+
         Args:
             message: The body or the `Delivery`.
             result: The job's result, or None. You may reuse one object or buffer for several messages: each gets
