@@ -121,6 +121,7 @@ MENU = {
         "docs/reference/deploy-rules",
         "docs/reference/client-rules",
         "docs/reference/outbox-rules",
+        "docs/reference/django-rules",
         "docs/reference/celery-transport",
         "docs/reference/api",
         "docs/reference/api-queues",
