@@ -65,6 +65,7 @@ FIRST_RESULTS = {
     "hardware requirements": "docs/operating/machines",
     "restart node maintenance": "docs/operating/operations",
     "clock skew": "docs/operating/operations",
+    "rate limit per user": "docs/writing-jobs/groups",
 }
 
 
