@@ -98,7 +98,7 @@ RETURNS = ("Redrive", "Edit of a dead letter")
 
 
 def documented(operation):
-    section = (ROOT / "docs/reference/semantics.md").read_text(encoding="utf-8").partition("# What a copy keeps")[2]
+    section = (ROOT / "docs/reference/repairs.md").read_text(encoding="utf-8").partition("# What a copy keeps")[2]
     lines = re.findall(r"^\| (.*) \|$", section.partition("\n#")[0], re.MULTILINE)
     header, *rows = [line.split(" | ") for line in lines]
     return {cells[0]: cells[header.index(operation)] for cells in rows}
