@@ -22,7 +22,7 @@ raftq queues undelete raftq.tasks --yes
 
 
 def test_the_quick_start_works_as_printed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    program, start, commands = [block.text for block in of(ROOT / "README.md") if "make run" not in block.text][:3]
+    program, start, commands = [block.text for block in of(ROOT / "README.md")]
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PATH", f"{Path(sys.executable).parent}:{os.environ['PATH']}")
     monkeypatch.setenv("RAFTQ_URL", url := prepare_dev_cluster(Path("data")))
@@ -43,7 +43,7 @@ def test_the_worker_gets_the_messages_of_the_program_of_curl_and_of_an_undone_pu
     up: Callable[..., Up], tmp_path: Path
 ) -> None:
     blocks = [block for block in of(ROOT / "README.md") if block.name not in NOT_RUN and block.language != "text"]
-    program, commands, _declarations = [block.text for block in blocks]
+    program, commands = [block.text for block in blocks]
     commands += f"{UNDO}raftq worker tasks:worker\n"
     running = up()
     running.wait_for(READY)

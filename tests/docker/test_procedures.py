@@ -51,14 +51,12 @@ def lose_volumes(shell: Shell, *nodes: str) -> None:
     shell.run(f"compose rm -sf {' '.join(nodes)} && docker volume rm {' '.join(f'raftq-test_{n}' for n in nodes)}")
 
 
-def test_the_worker_of_the_readme_gets_the_first_message_of_its_docker_commands(shell: Shell) -> None:
-    blocks = of(ROOT / "README.md")
-    [commands] = (block.text for block in blocks if "docker compose" in block.text)
-    program = next(block.text for block in blocks if block.language == "python")
+def test_the_program_of_the_readme_works_unchanged_with_the_cluster_in_docker(shell: Shell) -> None:
+    program = next(block.text for block in of(ROOT / "README.md") if block.language == "python")
     (shell.home / "tasks.py").write_text(program)
-    shell.run(commands)
-    printed = shell.run("cd && python tasks.py && raftq worker tasks:worker --until-empty")
-    assert sorted(re.findall(r"a mail to (ada|bob)", printed)) == ["ada", "bob"]
+    shell.run(Step.START.script)
+    printed = shell.run("cd && python tasks.py && command raftq worker tasks:worker --until-empty")
+    assert re.findall(r"a mail to (\w+)", printed) == ["ada"]
 
 
 def test_the_first_start_builds_the_image_and_serves_the_demo_consumers(shell: Shell) -> None:

@@ -123,8 +123,6 @@ PARSED = (
 #: Name of a block -> what runs the same, or why nothing does.
 NOT_RUN = {
     "docs/reference/celery-transport.md: [core]": "needs Airflow",
-    "README.md: make run": "tests/cluster/test_up.py runs its tour",
-    "README.md: make test": "this test suite",
     "README.md: pip install '/path/to/raftq[se": "tests/release",
     "docs/getting-started/install.md: pip install '/path/to/raftq[se": "tests/release",
     'docs/getting-started/install.md: pip install "raftq[server] @ g': "needs a remote repository",
@@ -132,8 +130,6 @@ NOT_RUN = {
     "contributing/releasing.md: make tags": "tests/release/test_tags.py",
     "contributing/releasing.md: git push origin vVERSION": "publishes a release",
     "contributing/releasing.md: make golden NEXT=X.Y.Z": "needs a released commit, and changes the working tree",
-    "README.md: docker compose -f cluster.yml": "tests/docker/test_procedures.py",
-    "README.md: raftq chaos run": "make chaos, and tests/chaos/test_run.py",
     "CONTRIBUTING.md: make check": "this test suite",
     "CONTRIBUTING.md: .venv/bin/pytest tests/storage": "this test suite",
     "CONTRIBUTING.md: make cost FUNCTIONS=1 SOURCE=.": "takes minutes, and needs another checkout",

@@ -66,6 +66,7 @@ FIRST_RESULTS = {
     "restart node maintenance": "docs/operating/operations",
     "clock skew": "docs/operating/operations",
     "rate limit per user": "docs/writing-jobs/groups",
+    "backup": "docs/operating/backups",
 }
 
 
