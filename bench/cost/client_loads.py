@@ -18,7 +18,9 @@ from raftq import AsyncClient, Client, NewMessage, TaskFunction, Worker
 NextUnit = Callable[[], bool]
 
 #: The queue must never be empty, since the counted process waits for each response, also to a long poll.
-BACKLOG_JOBS: Final = 4000
+BACKLOG_JOBS: Final = 5000
+#: Until then, a worker's prefetch still grows, so that it leases more messages than it runs.
+WORKER_WARM_UP_JOBS: Final = 1000
 #: No lease expires, however slow the machine is.
 LEASE_SECONDS: Final = 3600
 
@@ -163,9 +165,9 @@ CLIENT_LOADS: Final = (
     ClientLoad("Python producer, enqueue", "client", enqueue, 20, 200),
     ClientLoad("Python producer, async enqueue", "client", async_enqueue, 20, 200),
     ClientLoad("Python producer, aenqueue of a task", "client", task_aenqueue, 20, 200),
-    ClientLoad("Python worker, empty job", "worker", empty_job, 300, 1000),
-    ClientLoad("Python worker, empty async job", "worker", empty_async_job, 300, 1000),
-    ClientLoad("Python worker, message of a bulk handler", "worker", bulk_message, 300, 1000),
-    ClientLoad("Python worker, pydantic job with a result", "worker", pydantic_job, 300, 1000),
+    ClientLoad("Python worker, empty job", "worker", empty_job, WORKER_WARM_UP_JOBS, 1000),
+    ClientLoad("Python worker, empty async job", "worker", empty_async_job, WORKER_WARM_UP_JOBS, 1000),
+    ClientLoad("Python worker, message of a bulk handler", "worker", bulk_message, WORKER_WARM_UP_JOBS, 1000),
+    ClientLoad("Python worker, pydantic job with a result", "worker", pydantic_job, WORKER_WARM_UP_JOBS, 1000),
     ClientLoad("Python client, result with unions", "client", result_with_unions, 3, 10),
 )

@@ -9,7 +9,6 @@ has nothing left to do, the responses to all its requests arrive together, one r
 
 import asyncio
 import gc
-import itertools
 import json
 import os
 import runpy
@@ -20,6 +19,7 @@ import sys
 import threading
 import time
 from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any, Final
@@ -43,19 +43,45 @@ class Clock:
 
 
 class BytecodeCounter:
-    """Counts in all threads, from the end of the warm-up until the last unit."""
+    """Counts in all threads, over whole cycles of the load: from the first after the warm-up, until `units` are done.
 
-    def __init__(self, warm_up_units: int, units: int) -> None:
-        self._first = warm_up_units
+    A worker's cycle begins with a lease request. One request leases hundreds of messages, so a count that began or
+    ended within a cycle would pay for more or fewer leases than jobs. In other loads, each unit is a cycle.
+    """
+
+    def __init__(self, warm_up_units: int, units: int, *, is_worker: bool) -> None:
+        self._warm_up_units = warm_up_units
         self._units = units
-        self._numbers = itertools.count()
+        self._is_worker = is_worker
+        #: One item for each unit that has begun, since several threads may append at once.
+        self._begun: list[None] = []
+        #: The number of units before the count, and the number in it.
+        self._first = 0
+        self._counted_units: int | None = None
         self._is_counting = False
         self._counts: defaultdict[CodeType, int] = defaultdict(int)
 
     def next_unit(self) -> bool:
-        number = next(self._numbers) - self._first
-        self._is_counting = 0 <= number < self._units
-        return number < self._units
+        if not self._is_worker:
+            self._begin_cycle()
+        self._begun.append(None)
+        return self._counted_units is None
+
+    def on_request(self, first_line: bytes) -> None:
+        if b"/lease HTTP/" in first_line:
+            self._begin_cycle()
+
+    def _begin_cycle(self) -> None:
+        number = len(self._begun)
+        if number < self._warm_up_units or self._counted_units is not None:
+            return
+
+        if not self._is_counting:
+            self._first = number
+            self._is_counting = True
+        elif number - self._first >= self._units:
+            self._counted_units = number - self._first
+            self._is_counting = False
 
     def on_call(self, frame: FrameType, _event: str, _argument: object) -> Any:
         if not self._is_counting or frame.f_code.co_filename in UNCOUNTED_FILES:
@@ -70,11 +96,11 @@ class BytecodeCounter:
         return self._on_event
 
     def per_unit(self) -> dict[str, float]:
-        assert next(self._numbers) > self._first + self._units, "the load has ended early"
+        assert self._counted_units is not None, "the load has ended early"
         named: Counter[str] = Counter()
         for code, count in self._counts.items():
             named[f"{'/'.join(Path(code.co_filename).parts[-2:])} {code.co_qualname}"] += count
-        return {name: count / self._units for name, count in named.items()}
+        return {name: count / self._counted_units for name, count in named.items()}
 
 
 class SteadySelector(selectors.DefaultSelector):
@@ -109,15 +135,43 @@ def wait_for_response(descriptor: int) -> None:
     poller.poll()
 
 
-def send_request(connection: socket.socket, data: Any, *flags: int) -> int:
-    """Replaces `socket.send`. Outside an event loop, it returns only when the response has arrived."""
-    sent_bytes: int = super(socket.socket, connection).send(data, *flags)
-    is_whole_request = sent_bytes == len(data) and super(socket.socket, connection).family == socket.AF_INET
-    if is_whole_request and asyncio._get_running_loop() is None:
-        wait_for_response(connection.fileno())
-    elif is_whole_request:
-        SteadySelector.awaited[threading.get_ident()].add(connection.fileno())
-    return sent_bytes
+def watch_requests(on_request: Callable[[bytes], None]) -> None:
+    """Replace the methods of sockets. aiohttp writes a body of over 2 KiB, as in a bulk ack, with `sendmsg`."""
+
+    def send(connection: socket.socket, data: Any, *flags: int) -> int:
+        sent_bytes: int = super(socket.socket, connection).send(data, *flags)
+        after_send(connection, bytes(data), sent_bytes)
+        return sent_bytes
+
+    def sendmsg(connection: socket.socket, buffers: Iterable[Any], *options: Any) -> int:
+        parts = list(buffers)
+        sent_bytes: int = super(socket.socket, connection).sendmsg(parts, *options)
+        after_send(connection, b"".join(parts), sent_bytes)
+        return sent_bytes
+
+    def after_send(connection: socket.socket, data: bytes, sent_bytes: int) -> None:
+        is_whole_request = sent_bytes == len(data) and super(socket.socket, connection).family == socket.AF_INET
+        if is_whole_request:
+            on_request(data.partition(b"\r\n")[0])
+            expect_response(connection.fileno())
+
+    def close(connection: socket.socket) -> None:
+        """A cancelled request gets no response, and the next connection may get its descriptor."""
+        SteadySelector.awaited[threading.get_ident()].discard(connection.fileno())
+        real_close(connection)
+
+    real_close = socket.socket.close
+    socket.socket.close = close  # type: ignore[assignment,method-assign]
+    socket.socket.send = send  # type: ignore[assignment,method-assign]
+    socket.socket.sendmsg = sendmsg  # type: ignore[assignment,method-assign]
+
+
+def expect_response(descriptor: int) -> None:
+    """Outside an event loop, return only when the response has arrived."""
+    if asyncio._get_running_loop() is None:
+        wait_for_response(descriptor)
+    else:
+        SteadySelector.awaited[threading.get_ident()].add(descriptor)
 
 
 def wait_until_other_threads_sleep() -> None:
@@ -151,11 +205,11 @@ def main(name: str) -> None:
     gc.disable()  # a collection would fall into one count or another
     vars(time)["monotonic"] = lambda: Clock.seconds
     vars(selectors)["DefaultSelector"] = SteadySelector
-    socket.socket.send = send_request  # type: ignore[assignment,method-assign]
 
     loads = runpy.run_path(str(Path(__file__).with_name("client_loads.py")))["CLIENT_LOADS"]
     load = next(each for each in loads if each.name == name)
-    counter = BytecodeCounter(load.warm_up_units, load.units)
+    counter = BytecodeCounter(load.warm_up_units, load.units, is_worker=load.role == "worker")
+    watch_requests(counter.on_request)
     threading.settrace(counter.on_call)
     sys.settrace(counter.on_call)
     load.run(counter.next_unit)
