@@ -301,6 +301,15 @@ async def test_an_unknown_task_does_not_use_the_backoff_function_of_another(clie
 
 
 @with_memory_node
+async def test_a_backoff_function_is_asked_once_for_each_retry(client):
+    worker, asked = Worker(client, retries=2), []
+    task = failing(worker, Counter(), "known", backoff_seconds=lambda attempt, _error: asked.append(attempt) or 0)
+    await task.aenqueue()
+    await drain(worker)
+    assert (asked, len(await dead_reasons(client))) == ([1, 2], 1)
+
+
+@with_memory_node
 async def test_a_task_changes_no_job_of_another_task(client):
     worker = Worker(client)
     export = failing(worker, Counter(), "export")

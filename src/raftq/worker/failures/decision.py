@@ -107,6 +107,7 @@ class Decision(NamedTuple):
 
 
 _ACK = Decision("ack")
+_RETRY = Decision("retry")
 
 
 def decide(
@@ -127,6 +128,19 @@ def decide(
     """
     if error is None:
         return _ACK
+    decision = decide_action(error, delivery, retries, is_outage=is_outage)
+    if decision.action != "retry":
+        return decision
+
+    if (chosen_seconds := retries.chosen_delay_seconds(error, delivery)) is not None:
+        return Decision("retry", chosen_seconds)
+    if retries.backoff_seconds is None and settings and settings.get("backoff"):
+        return _RETRY
+    return Decision("retry", retries.delay_seconds(delivery.failures, jitter))
+
+
+def decide_action(error: BaseException, delivery: Delivery, retries: Retries, *, is_outage: bool = False) -> Decision:
+    """Like `decide`, for a failed job, but choose no delay for a retry. That may call the program's own function."""
     if pause_seconds := requested_pause_seconds(error):
         return Decision("release", pause_seconds=pause_seconds, pause_group=asks_for_group_pause(error))
     is_rejected = retries.rejects(error, delivery)
@@ -134,11 +148,7 @@ def decide(
         return Decision("release", release_seconds(delivery))
     if is_rejected or retries.are_used_up(delivery.failures):
         return Decision("dead letter")
-    if (chosen_seconds := retries.chosen_delay_seconds(error, delivery)) is not None:
-        return Decision("retry", chosen_seconds)
-    if retries.backoff_seconds is None and settings and settings.get("backoff"):
-        return Decision("retry")
-    return Decision("retry", retries.delay_seconds(delivery.failures, jitter))
+    return _RETRY
 
 
 def release_seconds(delivery: Delivery) -> float:

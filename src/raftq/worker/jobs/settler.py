@@ -31,7 +31,7 @@ from raftq.worker.arguments.kind_routing import UnknownKind
 from raftq.worker.delivery import HandlerDelivery, Rejected
 from raftq.worker.failures import queue_setup, unfit_jobs
 from raftq.worker.failures.circuit_breaker import release
-from raftq.worker.failures.decision import Decision, DeliveryOutcome, Retries, decide
+from raftq.worker.failures.decision import Decision, DeliveryOutcome, Retries, decide, decide_action
 from raftq.worker.failures.failure_log import label
 from raftq.worker.failures.poison import failure_limit
 from raftq.worker.failures.settings_cache import SettingsCache
@@ -108,7 +108,7 @@ class Settler:
         """
         result, error = outcome
         if error is not None:
-            decision = decide(error, delivery, retries, is_outage=is_outage)
+            decision = decide_action(error, delivery, retries, is_outage=is_outage)
             if decision.pause_seconds and not delivery.settling:
                 # Skip `on_work_done`, which would let the next job start before the queue is paused.
                 await release(delivery, pause_seconds=decision.pause_seconds, pause_group=decision.pause_group)
@@ -268,7 +268,7 @@ class Settler:
         cause = Rejected(reason) if error is None else error
         if retries is None:
             retries, _ = await handler.options(delivery, context)
-        if decide(cause, delivery, retries).action == "dead letter":
+        if decide_action(cause, delivery, retries).action == "dead letter":
             try:
                 settings = await self._settings_for_reject(delivery, context.client)
             except (Unavailable, Refused) as failure:
