@@ -51,6 +51,19 @@ async def origins(client: AsyncClient) -> list[Any]:
     return [letter.dead_letter for letter in (await client.peek("dead")).messages]
 
 
+def test_frames_of_one_file_differ_by_their_module_line_and_function() -> None:
+    def traceback(module: str, name: str, blank_lines: int = 0) -> str:
+        names: dict[str, Any] = {"__name__": module}
+        code = compile("\n" * blank_lines + f"def {name}(): raise KeyError", "/srv/shop/jobs.py", "exec")
+        exec(code, names)  # noqa: S102
+        return (traceback_of(error_of(names[name])) or "").splitlines()[-1]
+
+    assert traceback("jobs", "charge") == 'File "jobs.py", line 1, in charge'
+    assert traceback("shop.jobs", "charge") == 'File "shop/jobs.py", line 1, in charge'
+    assert traceback("jobs", "charge", 1) == 'File "jobs.py", line 2, in charge'
+    assert traceback("jobs", "refund") == 'File "jobs.py", line 1, in refund'
+
+
 def test_a_traceback_has_the_three_innermost_frames_of_the_application_and_no_values() -> None:
     lines = [f.__code__.co_firstlineno + 1 for f in (check, parse, decode)]
     assert traceback_of(error_of(check)) == "\n".join(

@@ -4,6 +4,7 @@ A frame is a file, a line number and a function. Local variables and source text
 secrets. The cause is here and not in the failure's reason, by which operators count and select dead letters.
 """
 
+import functools
 import os
 from collections.abc import Iterable, Iterator
 from pathlib import PurePath
@@ -134,14 +135,20 @@ def frames_of(entries: Iterable[tuple[FrameType, int]]) -> list[Frame]:
 
 
 def _frame(frame: FrameType, line: int) -> Frame | None:
-    module = str(frame.f_globals.get("__name__", "")).split(".")
+    code = frame.f_code
+    return _frame_at(str(frame.f_globals.get("__name__", "")), code.co_filename, line, code.co_name)
+
+
+@functools.lru_cache(maxsize=1024)
+def _frame_at(module_name: str, file: str, line: int, function: str) -> Frame | None:
+    """When many jobs fail, they pass the same few lines."""
+    module = module_name.split(".")
     if module[0] == "raftq":
         return None
 
-    file = frame.f_code.co_filename
     is_installed = "site-packages" in file or "dist-packages" in file
     if not is_installed and file.startswith(_STANDARD_LIBRARY):
         return None
     # The path begins at the top-level package, so that it is short, and the same on every machine.
     path = "/".join(PurePath(file).parts[-len(module) - file.endswith("__init__.py") :])
-    return Frame(f'File "{path}", line {line}, in {frame.f_code.co_name}', module[0], is_installed)
+    return Frame(f'File "{path}", line {line}, in {function}', module[0], is_installed)
