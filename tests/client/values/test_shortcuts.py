@@ -4,7 +4,7 @@ import enum
 from collections import OrderedDict, deque
 from dataclasses import dataclass
 from datetime import date
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 import pydantic
@@ -208,3 +208,13 @@ def test_an_argument_with_unset_fields_is_validated_once():
     trip = ValueType(Patch).round_trip(value)
 
     assert (trip.plain, first_change(value, trip.received, ""), len(validated)) == ({}, None, 2)
+
+
+def test_an_unset_tag_is_sent_and_other_unset_fields_are_not():
+    class Refund(pydantic.BaseModel):
+        kind: Literal["refund"] = "refund"
+        reason: Literal["late", "broken"] = "late"
+        note: str | None = None
+
+    assert ValueType(Refund).write(Refund()) == {"kind": "refund"}
+    assert ValueType(Refund).write(Refund(note=None)) == {"kind": "refund", "note": None}

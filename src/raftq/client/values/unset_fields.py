@@ -34,10 +34,11 @@ def without_unset(value: Any, plain: Any, *, only_null: bool = False) -> Any:
     if issubclass(kind, Mapping):
         return dict(zip(plain, map(inner, value.values(), plain.values(), strict=False), strict=True))
 
+    unset = fields.keys() - value.model_fields_set if fields else ()
     kept = {}
     for key, item in plain.items():
         name = names.get(key) or key
-        may_leave_out = (item is None or not only_null) and name in fields and name not in value.model_fields_set
+        may_leave_out = (item is None or not only_null) and name in unset
         if not (may_leave_out and _is_restored(getattr(value, name, None), item, fields[name])):
             kept[key] = inner(getattr(value, name, None), item) if isinstance(item, _CONTAINERS) else item
     return kept
@@ -48,16 +49,16 @@ _without_unset_null = functools.partial(without_unset, only_null=True)
 
 @functools.lru_cache(maxsize=1024)
 def _facts_of(kind: type) -> tuple[bool, dict[str, Any], dict[str, str]]:
-    """Return whether the class is a root model, its fields, and their names by their aliases."""
+    """Return whether the class is a root model, its fields that may be left out, and all names by their aliases."""
     fields = getattr(kind, "model_fields", {})
     names = {field.serialization_alias: name for name, field in fields.items()}
-    return getattr(kind, "__pydantic_root_model__", False), fields, names
+    # A tag chooses the member of a union.
+    without_tags = {name: field for name, field in fields.items() if len(literal_values(field.annotation)) != 1}
+    return getattr(kind, "__pydantic_root_model__", False), without_tags, names
 
 
 def _is_restored(value: Any, plain: Any, field: Any) -> bool:
-    """A tag chooses the member of a union, and a factory such as `date.today` would give the worker another value."""
-    if len(literal_values(field.annotation)) == 1:
-        return False
+    """A factory such as `date.today` would give the worker another value."""
     if value is None and field.default is None and plain is None:
         return True
 
