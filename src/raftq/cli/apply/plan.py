@@ -13,7 +13,7 @@ from raftq.api.routes.group_limit_advice import move_advice
 from raftq.cli.apply import changes, values
 from raftq.cli.apply.changes import Change, Plan
 from raftq.cli.apply.declarations import Declarations
-from raftq.cli.apply.reads import archive_mode, as_partition, if_exists, partition_names, read_each
+from raftq.cli.apply.reads import archive_mode, as_partition, if_exists, partition_names, read_each, read_limits
 from raftq.cli.apply.sources import KeyPath, Table
 from raftq.cli.common.suggested_commands import complete_commands, suggest
 from raftq.cli.queues import retention_outlook
@@ -53,6 +53,9 @@ class _Planner:
         self._deletions: list[Change] = []
         #: Existing queue -> what the code of its workers declares.
         self._of_code: dict[str, dict[str, Table]] = {}
+        #: Existing queue -> the limits that its workers may raise.
+        self._raisable: dict[str, list[str]] = {}
+        self._machine_version: int | None = None
 
     async def make(self) -> Plan:
         await self._queues()
@@ -68,7 +71,9 @@ class _Planner:
         missing = {name for name, state in states.items() if state is None}
         existing = [name for name in queues if name not in missing]
         modes = await read_each(existing, partial(archive_mode, self._client))
-        self._of_code = await read_each(existing, self._client._declarations)
+        limits = await read_each(existing, partial(read_limits, self._client))
+        self._of_code = {name: each.declarations for name, each in limits.items()}
+        self._raisable = {name: each.raisable for name, each in limits.items()}
         deferred = []
         for name in self._dead_letter_queues_first():
             settings = queues[name].settings
@@ -147,7 +152,7 @@ class _Planner:
 
     async def _change_queue(self, name: str, state: Table) -> None:
         declared = values.with_implied_settings(self._declared.queues[name].settings)
-        settings = await self._without_limits_of_workers(name, declared)
+        settings = self._without_limits_of_workers(name, declared)
         of_code = self._of_code[name]
         kept = {key: value for key, value in values.non_default_settings(state).items() if key not in settings}
         if listed := {key: value for key, value in kept.items() if of_code.get(key, {}).get("state") != "declared"}:
@@ -158,7 +163,7 @@ class _Planner:
         after |= {key: values.queue_default(key, after) for key, value in settings.items() if value is None}
         after |= values.declared_defaults(settings, state, of_code)
         if not (differences := _differences(before, after)):
-            await self._adopt_limits(name, settings)
+            self._adopt_limits(name, settings)
             return
         await self._refuse_partition(name)
         # Send the unchanged settings too: a reported value may be a default that depends on another setting.
@@ -170,7 +175,7 @@ class _Planner:
         if not retention_outlook.SETTINGS.isdisjoint(differences):
             await self._check_retention(change, after)
 
-    async def _without_limits_of_workers(self, name: str, settings: Table) -> Table:
+    def _without_limits_of_workers(self, name: str, settings: Table) -> Table:
         """The value "default" leaves a limit to the workers, so it must not undo what a running worker has raised.
 
         Workers raise `max_failures` only with a `dead_letter_queue`, so removing that resets the limit too.
@@ -179,14 +184,13 @@ class _Planner:
         if "dead_letter_queue" in reset or reset.isdisjoint(_LIMITS):
             return settings
 
-        of_workers = reset.intersection(await self._client._raisable_limits(name) or ())
+        of_workers = reset.intersection(self._raisable[name])
         return {key: value for key, value in settings.items() if key not in of_workers}
 
-    async def _adopt_limits(self, name: str, settings: Table) -> None:
+    def _adopt_limits(self, name: str, settings: Table) -> None:
         """Write a limit that has the file's value only by default or through a worker, which could raise it later."""
         named = [key for key in _LIMITS if settings.get(key) is not None]
-        raisable = await self._client._raisable_limits(name) if named else None
-        if limits := {key: settings[key] for key in named if key in (raisable or ())}:
+        if limits := {key: settings[key] for key in named if key in self._raisable[name]}:
             remark = f"workers no longer raise {' or '.join(limits)}"
             self._plan.changes.append(
                 Change("adopt", "queue", name, _request("change_queue", name, limits), {}, remark)
@@ -200,7 +204,7 @@ class _Planner:
         count = stats["ready"] + stats["leased"] + stats["delayed"]
         adds = wanted["max_leased_per_group"] is not None
 
-        if count and adds and (await self._client.cluster()).machine_version >= versions.ADOPTED_GROUPS:
+        if count and adds and await self._can_adopt_backlog():
             if stats["leased"]:
                 advice = f"run `{suggest('queues pause', name)}`, apply the file when they have ended, and resume it"
                 raise self._error(path, f"cannot be added while jobs of the queue are running: {advice}")
@@ -217,6 +221,11 @@ class _Planner:
                 cause = "removing it would end the pause of a group"
                 command = suggest("queues groups", partition)
                 raise self._error(path, f"{cause}: resume the groups that `{command}` lists")
+
+    async def _can_adopt_backlog(self) -> bool:
+        if self._machine_version is None:
+            self._machine_version = (await self._client.cluster()).machine_version
+        return self._machine_version >= versions.ADOPTED_GROUPS
 
     async def _refuse_partition(self, name: str) -> None:
         shared, number = as_partition(name) or ("", 0)

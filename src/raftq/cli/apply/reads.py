@@ -3,15 +3,24 @@
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from raftq.cli.apply.values import ARCHIVE_DEFAULT
 from raftq.client.errors import NotFound
+from raftq.client.operations.base import queue_path
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
 _CONCURRENT_READS = 16
+
+
+class Limits(NamedTuple):
+    """What workers may change, or have declared, in one queue."""
+
+    raisable: list[str]
+    #: The `value` and the `state` of each declared setting. Older nodes list none.
+    declarations: dict[str, dict[str, Any]]
 
 
 async def if_exists[T](request: Awaitable[T]) -> T | None:
@@ -38,6 +47,11 @@ async def archive_mode(client: AsyncClient, queue: str) -> str:
     """Return the queue's archive mode. A queue that does not exist has the default."""
     settings = await if_exists(client.archive_settings(queue))
     return ARCHIVE_DEFAULT if settings is None else settings.mode
+
+
+async def read_limits(client: AsyncClient, queue: str) -> Limits:
+    found = await client.read(queue_path(queue, "/limits"), dict[str, Any])
+    return Limits(found["raisable"], found.get("declarations", {}))
 
 
 def partition_names(name: str, settings: Mapping[str, Any]) -> list[str]:
