@@ -58,7 +58,7 @@ async def check_login(request: web.BaseRequest) -> web.Response:
 def with_own_login(site: str) -> str:
     """Change the configuration as "Use your application's login" says."""
     page = (ROOT / "docs/operating/proxies.md").read_text(encoding="utf-8")
-    [directive] = re.findall(r"write `(proxy_pass .*?;)`", page)
+    [directive] = re.findall(r"write\s+`(proxy_pass .*?;)`", page)
     site = re.sub(r"location /oauth2/ \{.*?\}", "", site, flags=re.DOTALL).replace("/oauth2/start", "/login")
     return site.replace("proxy_pass http://127.0.0.1:4180;", directive.replace(":8000", ":4180"))
 
