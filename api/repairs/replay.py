@@ -212,6 +212,23 @@ class _Step:
             if purge.state == "too-large" and purge.events[0].index > run.start[0]
         ]
 
+    async def _unchecked_warnings(self, run: ReplayRun) -> list[str]:
+        """Return a warning for each kind of repeated job that `RepeatCheck` cannot find."""
+        warnings = []
+        if "dead" in self._query.outcomes:
+            warnings.append(
+                "A replay cannot tell whether an undo, a replay or a restore has brought back the dead letters of "
+                "these jobs. If so, do not redrive them too."
+            )
+
+        latest = await self._reader.purges(1) if FINISHED in self._query.streams else []
+        if latest and (purged_ms := latest[0].events[0].at_ms) >= _start_ms(run):
+            warnings.append(
+                f"The queue was purged or deleted at {runs.time_text(purged_ms)}, so it cannot tell which jobs a "
+                "replay or an undo has returned before then. Those would be enqueued again."
+            )
+        return warnings
+
     async def _repeat_check(self, run: ReplayRun) -> RepeatCheck:
         """Gather the facts that tell which jobs of the range would run twice. Raises Problem 409 until it has all."""
         replica = self._ctx.node.replica
@@ -331,6 +348,7 @@ class _Step:
         warnings = await self._too_large_warnings(run) if self._request.cursor is None else []
         if None in reasons:
             warnings += self._warnings(run, records)
+            warnings += [] if check is None else await self._unchecked_warnings(run)
         return replace(
             _progress(run),
             left=reasons.count(None),

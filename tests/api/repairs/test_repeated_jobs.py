@@ -308,3 +308,30 @@ async def test_no_mix_of_replays_redrives_and_an_undo_returns_a_job_twice(cluste
     await work(cluster, DEAD)
     await library.replay_archived("jobs", outcomes=outcomes, repeated="skip")
     assert sorted(bodies(cluster)) == sorted(jobs)
+
+
+async def blind_spots(cluster, **selection):
+    preview = (await cluster.client("POST", REPLAY, {"dry_run": True, **selection})).json
+    return [warning for warning in preview["warnings"] if "cannot tell" in warning]
+
+
+async def test_a_replay_says_that_a_purge_has_made_the_queue_forget_its_replayed_jobs(cluster, library):
+    await cluster.run_jobs("ada")
+    assert await blind_spots(cluster) == []
+
+    await library.replay_archived("jobs", text="ada")
+    await work(cluster)
+    await cluster.client.enqueue("unrelated")
+    await purge(cluster)
+
+    [warning] = await blind_spots(cluster)
+    assert "a replay or an undo has returned before" in warning
+    assert await blind_spots(cluster, repeated="send") == []
+
+
+async def test_a_replay_of_dead_jobs_warns_of_dead_letters_that_were_brought_back(cluster, library):
+    await kill(cluster, "ada")
+    await work(cluster, DEAD)
+
+    [warning] = await blind_spots(cluster, outcomes=["dead"])
+    assert "do not redrive" in warning
