@@ -2,11 +2,14 @@
 
 import asyncio
 import threading
+import traceback
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 
 from raftq.client.client import AsyncClient
+from raftq.worker.threads import executor_threads
 from raftq.worker.threads.thread_pool import call_in_own_thread
 from raftq.worker.worker import Worker
 from tests.client.fake_nodes import Node
@@ -56,3 +59,30 @@ async def test_only_a_worker_that_has_cancelled_a_job_abandons_the_threads_of_ex
         assert worker.counts.leftovers.has_interrupted_jobs == is_cancelled
     finally:
         free.set()
+
+
+async def test_the_search_for_executor_calls_reads_no_stack_of_a_handler_thread(monkeypatch) -> None:
+    """Each timeout searches, so hundreds of hanging jobs would block the event loop."""
+    begun, free = threading.Barrier(3), threading.Event()
+    walked = []
+
+    def hang():
+        begun.wait()
+        free.wait()
+
+    def walk_stack(innermost):
+        frames = list(traceback.walk_stack(innermost))
+        walked.extend(frame for frame, _ in frames if frame.f_code is hang.__code__)
+        return frames
+
+    monkeypatch.setattr(executor_threads, "traceback", SimpleNamespace(walk_stack=walk_stack))
+    in_handler_thread = asyncio.ensure_future(call_in_own_thread(hang))
+    with ThreadPoolExecutor() as executor:
+        in_executor = executor.submit(hang)
+        await until(lambda: begun.n_waiting == 2)
+        begun.wait()
+        calls = executor_threads.running_calls()
+        free.set()
+    await in_handler_thread
+
+    assert (in_executor in calls, len(walked)) == (True, 1)

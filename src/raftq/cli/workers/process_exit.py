@@ -16,8 +16,7 @@ from queue import Empty
 from typing import Any, NoReturn
 
 from raftq.client.log import Log
-from raftq.worker.threads.executor_threads import Leftovers
-from raftq.worker.threads.thread_pool import NAME as THREAD_NAME
+from raftq.worker.threads.executor_threads import HANDLER_THREAD_NAME, Leftovers
 
 #: How long to wait for the threads and processes of cancelled jobs after the worker has stopped.
 JOIN_SECONDS = 0.5
@@ -107,7 +106,7 @@ def _has_queued_calls(thread: threading.Thread) -> bool:
 
 
 def _has_handler_threads() -> bool:
-    return any(thread.name == THREAD_NAME for thread in threading.enumerate())
+    return any(thread.name == HANDLER_THREAD_NAME for thread in threading.enumerate())
 
 
 def exit_if_threads_hang(code: int) -> None:

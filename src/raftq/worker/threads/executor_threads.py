@@ -11,6 +11,9 @@ import traceback
 from concurrent.futures import Future
 from typing import Any, NamedTuple
 
+#: Name of all handler threads. They belong to no executor.
+HANDLER_THREAD_NAME = "raftq-handler"
+
 
 class ExecutorCall(NamedTuple):
     thread_id: int
@@ -45,10 +48,13 @@ class Leftovers:
 
 def running_calls() -> dict[Future[Any], ExecutorCall]:
     """Return each call that an executor is running, by its future."""
+    skipped = {thread.ident for thread in threading.enumerate() if thread.name == HANDLER_THREAD_NAME}
+    skipped.add(threading.get_ident())  # the worker itself may run in an executor
+
     return {
         item.future: ExecutorCall(thread, _function_of(item))
         for thread, innermost in sys._current_frames().items()
-        if thread != threading.get_ident()  # the worker itself may run in an executor
+        if thread not in skipped
         for frame, _ in traceback.walk_stack(innermost)
         if frame.f_code.co_name == "run" and frame.f_globals.get("__name__") == "concurrent.futures.thread"
         if hasattr(item := frame.f_locals.get("self"), "future") and item is not None

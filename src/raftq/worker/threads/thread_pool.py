@@ -23,14 +23,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from raftq.client.log import Log
 from raftq.worker.threads import django_connections
-from raftq.worker.threads.executor_threads import Leftovers, running_calls
+from raftq.worker.threads.executor_threads import HANDLER_THREAD_NAME, Leftovers, running_calls
 from raftq.worker.threads.forks import await_and_end_forks, call_and_end_forks
 
 if TYPE_CHECKING:
     from raftq.worker.threads.call_queue import CallQueue
 
-#: Name of all handler threads.
-NAME = "raftq-handler"
 #: Types of lazy return values, which do no work until something iterates over them.
 LAZY = (GeneratorType, AsyncGeneratorType, map, filter)
 #: How long a cancelled task may take to clean up before it is abandoned.
@@ -141,7 +139,7 @@ class ThreadPool:
         """Make the call in an idle thread, or in a new one."""
         future: asyncio.Future[Outcome] = self._loop.create_future()
         if self._thread_count <= len(self.running):
-            threading.Thread(target=self._work, args=[self._calls], name=NAME, daemon=True).start()
+            threading.Thread(target=self._work, args=[self._calls], name=HANDLER_THREAD_NAME, daemon=True).start()
             self._thread_count += 1
 
         self.running[future] = call
