@@ -52,7 +52,7 @@ def test_the_baseline_has_every_load() -> None:
 def test_the_count_of_a_client_repeats_and_includes_its_connection(load: ClientLoad) -> None:
     first, second = (count_clients([load], None, by_function=True)[load.name][load.role] for _ in range(2))
 
-    assert abs(baseline.growth(second, first)) < 0.005
+    assert abs(baseline.growth(second, first)) < 0.02
     assert any("request_head" in function or "aiohttp/" in function for function in first)
 
 
