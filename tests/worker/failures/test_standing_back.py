@@ -8,10 +8,12 @@ from typing import Any
 
 import pytest
 
-from raftq import NewMessage, Rejected, RetryLater
+from raftq import AsyncClient, NewMessage, Rejected, RetryLater, Worker
+from raftq.worker.failures.standing_back import LOOKS_PER_SECOND_MAX
+from tests.client.memory_node import URL
 from tests.worker.failures.circuit_breaker_scenarios_helpers import in_virtual_time
-from tests.worker.failures.standing_back_helpers import Fleet, missing_secret, outage
-from tests.worker.helpers import QUEUE
+from tests.worker.failures.standing_back_helpers import CountingNode, Fleet, missing_secret, outage
+from tests.worker.helpers import QUEUE, at_work
 from tests.worker.virtual_time import now
 
 pytestmark = pytest.mark.sweep
@@ -277,3 +279,21 @@ async def test_a_circuit_breaker_keeps_its_own_rules() -> None:
         await fleet.send(range(40))
         assert await fleet.drain() == 0
         assert fleet.node.read_jobs == 0
+
+
+@in_virtual_time
+async def test_an_outage_of_many_queues_costs_a_worker_few_requests() -> None:
+    async def fail() -> None:
+        raise ConnectionError("the database is down")
+
+    node = CountingNode()
+    async with AsyncClient(URL, transport=node) as client:
+        worker = Worker(client, name="w0", backoff_seconds=600)
+        tasks = [worker.task(name=f"t{number}", queue=f"q{number}")(fail) for number in range(30)]
+        async with at_work(worker):
+            await asyncio.gather(*(task.aenqueue() for task in tasks for _ in range(5)))
+            await asyncio.sleep(3)
+            node.requests.clear()
+            await asyncio.sleep(20)
+
+            assert 30 <= node.requests["stats"] <= 20 * LOOKS_PER_SECOND_MAX + 30

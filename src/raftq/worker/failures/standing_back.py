@@ -6,6 +6,7 @@ A queue has no state, task or timer here while the last job of each of its handl
 
 import asyncio
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context
 from typing import NamedTuple
@@ -30,6 +31,8 @@ from raftq.worker.job_state import job_of
 #: The interval between two looks is a tenth of the time for which the worker has been looking, within these bounds.
 LOOK_SECONDS_MIN = 0.5
 LOOK_SECONDS_MAX = 5.0
+#: In an outage, all queues of all workers fail. So the queues in which a worker does not stand back share this rate.
+LOOKS_PER_SECOND_MAX = 5
 #: Number of jobs that a look reads.
 LOOK_JOBS = 100
 #: The wait after a release doubles while no job of the queue succeeds in this worker, within these bounds.
@@ -81,20 +84,24 @@ class StandingBack:
                     self.queues.pop(key).close()
         elif _may_be_workers_fault(delivery, error):
             if key not in self.queues:
-                self.queues[key] = QueueStreaks(client, delivery.queue)
+                self.queues[key] = QueueStreaks(client, delivery.queue, self._count_watched)
             self.queues[key].on_failure(name, delivery, error)
 
     def close(self) -> None:
         while self.queues:
             self.queues.popitem()[1].close()
 
+    def _count_watched(self) -> int:
+        return sum(queue.is_watched for queue in self.queues.values())
+
 
 class QueueStreaks:
     """The streaks of one queue's handlers."""
 
-    def __init__(self, client: AsyncClient, queue: str) -> None:
+    def __init__(self, client: AsyncClient, queue: str, count_watched: Callable[[], int]) -> None:
         self._client = client
         self.queue = queue
+        self._count_watched = count_watched
         self._now = asyncio.get_running_loop().time
         #: By the name of the task or handler.
         self.streaks: dict[str, Streak] = {}
@@ -216,6 +223,10 @@ class QueueStreaks:
     # The search for proofs
 
     @property
+    def is_watched(self) -> bool:
+        return self._watcher is not None
+
+    @property
     def _losses(self) -> float:
         return UNREAD if self._totals is None else self._totals.losses
 
@@ -232,11 +243,17 @@ class QueueStreaks:
                 await self._try_look(streaks)
             self._report()
 
-            age_seconds = min((streak.age_seconds(self._now()) for streak in streaks.values()), default=0.0)
-            await asyncio.sleep(min(max(age_seconds / 10, LOOK_SECONDS_MIN), LOOK_SECONDS_MAX))
+            await asyncio.sleep(self._seconds_to_next_look(streaks))
 
         self._watcher = None
         self._totals = None  # an old count may be that of a queue which is deleted meanwhile
+
+    def _seconds_to_next_look(self, streaks: dict[str, Streak]) -> float:
+        age_seconds = min((streak.age_seconds(self._now()) for streak in streaks.values()), default=0.0)
+        seconds = min(max(age_seconds / 10, LOOK_SECONDS_MIN), LOOK_SECONDS_MAX)
+        if self._stands_back():
+            return seconds  # its proof must be renewed in time
+        return max(seconds, self._count_watched() / LOOKS_PER_SECOND_MAX)
 
     async def _try_look(self, streaks: dict[str, Streak]) -> None:
         try:
