@@ -221,10 +221,13 @@ class _Step:
                 "these jobs. If so, do not redrive them too."
             )
 
-        latest = await self._reader.purges(1) if FINISHED in self._query.streams else []
-        if latest and (purged_ms := latest[0].events[0].at_ms) >= _start_ms(run):
+        # A purged job can only have returned after its own purge, so it takes a second one to forget that.
+        needed = 1 if FINISHED in self._query.streams else 2
+        await self._reader.load_coverage([PURGED])
+        times = [purge.events[0].at_ms for purge in await self._reader.purges(needed)]
+        if len(times) == needed and times[-1] >= _start_ms(run):
             warnings.append(
-                f"The queue was purged or deleted at {runs.time_text(purged_ms)}, so it cannot tell which jobs a "
+                f"The queue was purged or deleted at {runs.time_text(times[0])}, so it cannot tell which jobs a "
                 "replay or an undo has returned before then. Those would be enqueued again."
             )
         return warnings
