@@ -282,18 +282,27 @@ async def test_a_circuit_breaker_keeps_its_own_rules() -> None:
 
 
 @in_virtual_time
-async def test_an_outage_of_many_queues_costs_a_worker_few_requests() -> None:
+async def test_an_outage_of_many_queues_costs_few_requests_and_delays_no_look_at_a_queue_that_works() -> None:
     async def fail() -> None:
         raise ConnectionError("the database is down")
+
+    async def succeed() -> None: ...
+
+    async def feed(seconds: int) -> None:
+        for _ in range(5 * seconds):
+            await healthy.aenqueue()
+            await asyncio.sleep(0.2)
 
     node = CountingNode()
     async with AsyncClient(URL, transport=node) as client:
         worker = Worker(client, name="w0", backoff_seconds=600)
         tasks = [worker.task(name=f"t{number}", queue=f"q{number}")(fail) for number in range(30)]
+        healthy = worker.task(name="healthy", queue="q0")(succeed)
         async with at_work(worker):
-            await asyncio.gather(*(task.aenqueue() for task in tasks for _ in range(5)))
-            await asyncio.sleep(3)
+            await asyncio.gather(feed(3), *(task.aenqueue() for task in tasks for _ in range(5)))
             node.requests.clear()
-            await asyncio.sleep(20)
+            await feed(20)
 
-            assert 30 <= node.requests["stats"] <= 20 * LOOKS_PER_SECOND_MAX + 30
+    looks_at_first_queue = node.requests["jobs"]
+    assert looks_at_first_queue > 10
+    assert 29 <= node.requests["stats"] - looks_at_first_queue <= 20 * LOOKS_PER_SECOND_MAX + 30

@@ -31,7 +31,7 @@ from raftq.worker.job_state import job_of
 #: The interval between two looks is a tenth of the time for which the worker has been looking, within these bounds.
 LOOK_SECONDS_MIN = 0.5
 LOOK_SECONDS_MAX = 5.0
-#: In an outage, all queues of all workers fail. So the queues in which a worker does not stand back share this rate.
+#: In an outage, all queues of all workers fail. So the queues in which nothing succeeds share this rate.
 LOOKS_PER_SECOND_MAX = 5
 #: Number of jobs that a look reads.
 LOOK_JOBS = 100
@@ -84,24 +84,24 @@ class StandingBack:
                     self.queues.pop(key).close()
         elif _may_be_workers_fault(delivery, error):
             if key not in self.queues:
-                self.queues[key] = QueueStreaks(client, delivery.queue, self._count_watched)
+                self.queues[key] = QueueStreaks(client, delivery.queue, self._count_outages)
             self.queues[key].on_failure(name, delivery, error)
 
     def close(self) -> None:
         while self.queues:
             self.queues.popitem()[1].close()
 
-    def _count_watched(self) -> int:
-        return sum(queue.is_watched for queue in self.queues.values())
+    def _count_outages(self) -> int:
+        return sum(queue.has_outage for queue in self.queues.values())
 
 
 class QueueStreaks:
     """The streaks of one queue's handlers."""
 
-    def __init__(self, client: AsyncClient, queue: str, count_watched: Callable[[], int]) -> None:
+    def __init__(self, client: AsyncClient, queue: str, count_outages: Callable[[], int]) -> None:
         self._client = client
         self.queue = queue
-        self._count_watched = count_watched
+        self._count_outages = count_outages
         self._now = asyncio.get_running_loop().time
         #: By the name of the task or handler.
         self.streaks: dict[str, Streak] = {}
@@ -111,6 +111,8 @@ class QueueStreaks:
         self._watcher: asyncio.Task[None] | None = None
         #: As of the watcher's last read.
         self._totals: _Totals | None = None
+        #: Whether the last look has found that no job of the queue succeeds anywhere.
+        self.has_outage = False
 
         self._rest_seconds = 0.0
         self._resting = asyncio.Lock()
@@ -223,10 +225,6 @@ class QueueStreaks:
     # The search for proofs
 
     @property
-    def is_watched(self) -> bool:
-        return self._watcher is not None
-
-    @property
     def _losses(self) -> float:
         return UNREAD if self._totals is None else self._totals.losses
 
@@ -246,14 +244,13 @@ class QueueStreaks:
             await asyncio.sleep(self._seconds_to_next_look(streaks))
 
         self._watcher = None
+        self.has_outage = False
         self._totals = None  # an old count may be that of a queue which is deleted meanwhile
 
     def _seconds_to_next_look(self, streaks: dict[str, Streak]) -> float:
         age_seconds = min((streak.age_seconds(self._now()) for streak in streaks.values()), default=0.0)
         seconds = min(max(age_seconds / 10, LOOK_SECONDS_MIN), LOOK_SECONDS_MAX)
-        if self._stands_back():
-            return seconds  # its proof must be renewed in time
-        return max(seconds, self._count_watched() / LOOKS_PER_SECOND_MAX)
+        return max(seconds, self._count_outages() / LOOKS_PER_SECOND_MAX) if self.has_outage else seconds
 
     async def _try_look(self, streaks: dict[str, Streak]) -> None:
         try:
@@ -267,7 +264,8 @@ class QueueStreaks:
     async def _look(self, streaks: dict[str, Streak]) -> None:
         previous = self._totals
         before = await self._read_totals()
-        if previous is not None and before.acked == previous.acked and not self._stands_back():
+        self.has_outage = previous is not None and before.acked == previous.acked and not self._stands_back()
+        if self.has_outage:
             return  # nothing has succeeded anywhere, so an outage costs the cluster only this cheap read
 
         count = max(LOOK_JOBS // 2 // len(streaks), 1)
