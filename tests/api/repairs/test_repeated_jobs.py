@@ -335,3 +335,13 @@ async def test_a_replay_of_dead_jobs_warns_of_dead_letters_that_were_brought_bac
 
     [warning] = await blind_spots(cluster, outcomes=["dead"])
     assert "do not redrive" in warning
+
+
+async def test_a_replay_of_purged_jobs_warns_only_after_a_second_purge(cluster, library):
+    await cluster.client.enqueue("ada")
+    await purge(cluster)
+    assert await blind_spots(cluster, outcomes=["purged"]) == []
+
+    await cluster.client.enqueue("bob")
+    await purge(cluster)
+    assert len(await blind_spots(cluster, outcomes=["purged"])) == 1
