@@ -55,7 +55,7 @@ def test_frames_of_one_file_differ_by_their_module_line_and_function() -> None:
     def traceback(module: str, name: str, blank_lines: int = 0) -> str:
         names: dict[str, Any] = {"__name__": module}
         code = compile("\n" * blank_lines + f"def {name}(): raise KeyError", "/srv/shop/jobs.py", "exec")
-        exec(code, names)  # noqa: S102
+        exec(code, names)  # noqa: S102 - test code
         return (traceback_of(error_of(names[name])) or "").splitlines()[-1]
 
     assert traceback("jobs", "charge") == 'File "jobs.py", line 1, in charge'
