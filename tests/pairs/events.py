@@ -82,7 +82,8 @@ def _reject_until_stopped(scenario: Scenario) -> None:
 
     with mock.patch("raftq.worker.running.run_loop._wait_empty", until_stopped):
         scenario.work("reject")
-    assert scenario.depth(scenario.dead) == len(scenario.root.groups(scenario.queue))
+    dead, groups = scenario.depth(scenario.dead), scenario.root.groups(scenario.queue)
+    assert dead == len(groups), f"{dead} dead letters for {groups}"
 
 
 def _origins(scenario: Scenario) -> list[DeadLetter]:
