@@ -13,7 +13,7 @@ from raftq.api.http.problems import Problem, invalid
 from raftq.api.http.response_schemas import Count, Milliseconds, ResponseStruct
 from raftq.api.http.responses import Response
 from raftq.api.request.context import RequestContext
-from raftq.api.request.reads import PAGE_MAX, int_parameter, requested_view, require_unpartitioned_queue
+from raftq.api.request.reads import PAGE_MAX, bool_parameter, int_parameter, requested_view, require_unpartitioned_queue
 from raftq.api.routes.queues import describe_pause
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP
 from raftq.queues.active_leases import LeasedMessageInfo
@@ -24,10 +24,11 @@ from raftq.queues.views.view import View
 
 #: Maximum number of leased messages that are scanned to find the leases of the listed groups.
 _LEASED_MAX: Final = 10_000
-#: The listing has two phases: first the blocked groups, in which no message can be leased, then the others. A cursor is
-#: the letter of its phase, followed by the last group key listed.
+#: A listing has two phases: first the blocked groups, in which no message can be leased, then the others. With
+#: `single_pass`, it has one phase for all groups. A cursor is the letter of its phase, followed by the last group key.
 _BLOCKED = "b"
 _OTHERS = "o"
+_ALL = "a"
 
 #: Group key, the group's counts, when its next ready message was enqueued, and its pause.
 _GroupRow = tuple[str, GroupRecord, int | None, Pause | None]
@@ -69,7 +70,7 @@ class Group(ResponseStruct):
 
 
 class GroupPage(ResponseStruct):
-    """The group keys of a queue. Groups in which no message can be leased come first."""
+    """The group keys of a queue. Within a page, groups in which no message can be leased come first."""
 
     groups: list[Group]
     #: Cursor of the next page. null on the last page.
@@ -77,9 +78,10 @@ class GroupPage(ResponseStruct):
 
 
 async def of_queue(ctx: RequestContext) -> Response:
-    """GET /v1/queues/{queue}/groups?limit=&cursor=&consistency=: List the group keys of a queue with `fair` or
-    `max_leased_per_group`. Groups in which no message can be leased come first. A page ends after a few thousand keys,
-    and may be empty although there are more: continue with its cursor.
+    """GET /v1/queues/{queue}/groups?limit=&cursor=&single_pass=&consistency=: List the group keys of a queue with
+    `fair` or `max_leased_per_group`. Groups in which no message can be leased come first, so a group that changes
+    meanwhile can be missing or repeated. `single_pass` lists each group once, and sorts only within a page. A page ends
+    after a few thousand keys, and may be empty although there are more: continue with its cursor.
     """
     queue = ctx.queue
     replica = ctx.node.replica
@@ -107,8 +109,9 @@ async def of_queue(ctx: RequestContext) -> Response:
 
 def _parse_cursor(ctx: RequestContext) -> str:
     """Return the request's cursor. Raises Problem 422 if it is invalid."""
-    cursor = ctx.query.get("cursor") or _BLOCKED
-    if cursor[0] not in (_BLOCKED, _OTHERS):
+    first_phase = _ALL if bool_parameter(ctx, "single_pass") else _BLOCKED
+    cursor = ctx.query.get("cursor") or first_phase
+    if cursor[0] not in (_BLOCKED, _OTHERS, _ALL):
         raise invalid("query.cursor", "give the cursor of an earlier page, unchanged")
     if len(cursor) > 1:
         identifiers.checked_id("query.cursor", cursor[1:])
@@ -143,7 +146,8 @@ def _read_page(
     records.update(view.groups(queue, RECORDS_PER_STEP, after))
     page = [(group, records[group]) for group in sorted(records, key=sort_key)[:RECORDS_PER_STEP]]
     for group, record in page:
-        if (_is_blocked(record) or group in pauses) == (phase == _BLOCKED):
+        own_phase = _BLOCKED if _is_blocked(record) or group in pauses else _OTHERS
+        if phase in (own_phase, _ALL):
             rows.append((group, record, view.oldest_of_group(queue, group), pauses.get(group)))
             # Never end a page on the empty group key: its cursor would be just the phase letter, which means "from the
             # beginning".

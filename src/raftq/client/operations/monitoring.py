@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
 
+from raftq.client.errors import Refused
 from raftq.client.models import (
     Activity,
     Cause,
@@ -122,7 +123,16 @@ class MonitoringOperations(BaseOperations):
             NotFound: The queue does not exist.
             Refused: The queue has neither of the two settings.
         """
-        return await self._list(queue_path(queue, "/groups"), "groups", GroupState, consistency)
+        path = queue_path(queue, "/groups")
+        try:
+            groups = await self._list(path, "groups", GroupState, consistency, single_pass="true")
+        except Refused as error:
+            is_older_node = error.fields.get("field") == "query.single_pass"  # 0.17.0
+            if not is_older_node:
+                raise
+            groups = await self._list(path, "groups", GroupState, consistency)
+
+        return sorted(groups, key=_stuck_first)
 
     async def causes(self, queue: str | None = None) -> list[Cause]:
         """Return the reasons why work is stuck or deserves attention, worst first, for one queue or for all queues
@@ -189,3 +199,8 @@ class MonitoringOperations(BaseOperations):
             "causes": "true" if causes else None,
         }
         return await self._get("/v1/activity", Activity, "linearizable", **query)
+
+
+def _stuck_first(group: GroupState) -> tuple[bool, bool]:
+    is_blocked = 0 < group.blocked == group.ready
+    return group.pause is None, not is_blocked
