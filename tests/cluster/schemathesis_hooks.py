@@ -19,6 +19,8 @@ BEYOND_SCHEMAS = (
     "query.cursor: ",  # it is a text that the page before gave
     "receipts: belong to several queues",
     "results: give one for each receipt",
+    "results_dropped: give either this or results",
+    "query.external_ids: give a JSON array",  # it is JSON text
     "group_rate_limit: needs max_leased_per_group",
     "rate_limit: a queue with partitions cannot have one",
     "fair: a queue with partitions cannot be fair",
