@@ -149,7 +149,16 @@ def test_bytes_are_refused_where_they_would_become_base64_for_a_str():
     assert delivered(Version, Version("abc", extra=b"abc")) == Version("abc", extra="YWJj")
 
 
-@pytest.mark.parametrize(("kind", "body"), [(list[str], [b"abc"]), (dict[str, str | None], {"a": b"abc"})])
+@pytest.mark.parametrize(
+    ("kind", "body"),
+    [
+        (list[str], [b"abc"]),
+        (dict[str, str | None], {"a": b"abc"}),
+        (dict[str, int], {b"abc": 1}),
+        (list[str], (b"abc",)),
+        (set[str], {b"abc"}),
+    ],
+)
 def test_bytes_in_a_container_of_text_are_refused(kind, body):
     with pytest.raises(TypeError, match="base64"):
         delivered(kind, body)

@@ -116,12 +116,14 @@ def test_both_searches_for_bytes_refuse_the_same_results(seed):
     assert is_refused(0) == is_refused(2**30)
 
 
-def test_bytes_for_text_are_refused_in_the_last_of_many_records():
+@pytest.mark.parametrize(("text", "counts"), [(b"text", {}), ("text", {b"key": 1})])
+def test_bytes_for_text_are_refused_in_the_last_of_many_records(text, counts):
     @dataclass
     class Line:
         text: str
+        counts: dict[str, int]
 
-    value = [*(Line("text") for _ in range(499)), Line(b"text")]
+    value = [*(Line("text", {"key": 1}) for _ in range(499)), Line(text, counts)]
 
     with pytest.raises(ValueWouldChange, match="base64"):
         check.refuse_base64(value, to_json(value), ValueType(list[Line]), "caller")

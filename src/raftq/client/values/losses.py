@@ -9,7 +9,7 @@ import functools
 import marshal
 import typing
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -24,13 +24,14 @@ from raftq.client.values.changes import paired_parts
 from raftq.client.values.records import DICTS, classes_in, field_names, objects_in
 from raftq.client.values.rows import is_row_class, unloaded_attributes
 from raftq.client.values.type_facts import JSON_TYPES, has_part, union_members
-from raftq.client.values.writing import MASK, to_json_value
+from raftq.client.values.writing import MASK, to_json, to_json_value
 
 LOST_ZONE = (
     "a time would arrive without its zone, which has no fixed offset: pass the zone's name beside "
     "`replace(tzinfo=None)`, or pass a datetime"
 )
 _SEQUENCES = (list, tuple, deque)
+_COLLECTIONS = (*_SEQUENCES, set, frozenset)
 #: In msgpack, binary data begins with one of these. They also occur in numbers and in UTF-8.
 _BINARY_STARTS = (0xC4, 0xC5, 0xC6)
 _encode_known_types = msgspec.msgpack.Encoder(enc_hook=lambda _: None).encode
@@ -68,12 +69,12 @@ def holds_bytes(value: Any) -> bool:
 
 
 def lacks_bytes(value: Any) -> bool:
-    """Return True only if no field or item of the value is bytes. The keys of a dict do not count.
+    """Return True only if no field, key or item of the value is bytes.
 
     For many records, this is faster than `holds_bytes`, whose search often takes a number for the start of bytes.
     """
     with suppress(Exception):  # reading a field may run the program's own code
-        return all(map(_hides_no_bytes, classes_in(value)))
+        return all(map(_hides_no_bytes, classes_in(value, with_keys=True)))
     return False
 
 
@@ -154,6 +155,7 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
             for name in [name for name in fields if name in sent and hasattr(received, name)]:
                 after = getattr(received, name)
                 yield from _differences(fields[name], sent[name], after, f"{path}.{name}", in_record=False)
+        yield from _base64_in_converted(declared, sent, received, path)
         return
     option = type(sent) if type(sent) in options else options[0]
     if (fields := _fields(_class_of(option))) is not None:
@@ -177,6 +179,8 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
                     yield f"{path}.{name}"
     elif isinstance(sent, Mapping) and isinstance(received, Mapping):
         yield from _in_mapping(options, sent, received, path, in_record=in_record)
+        if sent.keys() != received.keys():
+            yield from _base64_in_converted(declared, sent, received, path)
     elif isinstance(sent, _SEQUENCES) and isinstance(received, _SEQUENCES):
         if len(sent) == len(received):
             for index, (before, after) in enumerate(zip(sent, received, strict=True)):
@@ -189,8 +193,46 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
         kinds = list(union_members(_item_type(option, 0)))
         if in_record and any(_is_instance(item, kind) for item in sent - received for kind in kinds):
             yield path
+        yield from _base64_in_converted(declared, sent, received, path)
     elif (in_record or not _is_instance(received, option)) and not _is_equal(sent, received):
         yield path
+
+
+def _base64_in_converted(declared: Any, sent: Any, received: Any, path: str) -> Iterator[str]:
+    """Search a container whose class, keys or members were converted. That is no loss, unless bytes became text."""
+    is_container = isinstance(sent, (Mapping, *_COLLECTIONS))
+    if not is_container or _is_any(declared) or not holds_bytes(sent):
+        return
+
+    for kind, before, after in _converted_parts(_matching(declared, received), sent, received):
+        paths = _differences(kind, before, after, f"{path}[...]", in_record=False)
+        yield from (each for each in paths if isinstance(each, _Base64Path))
+
+
+def _converted_parts(options: list[Any], sent: Any, received: Any) -> Iterator[tuple[Any, Any, Any]]:
+    """Yield the declared type and both forms of each converted part. options: the declared types of `received`."""
+    if isinstance(sent, Mapping) and isinstance(received, Mapping) and len(sent) == len(received):
+        key_kinds = tuple(map(_key_type, options))
+        old_keys = [key for key in sent if key not in received]
+        new_keys = [key for key in received if key not in sent]
+        for before, after in zip(old_keys, new_keys, strict=True):  # converted keys keep their order
+            yield key_kinds, before, after
+            value_kinds = tuple(kind for option in options for kind in _value_types(option, after))
+            yield value_kinds, sent[before], received[after]
+    elif isinstance(sent, _COLLECTIONS) and isinstance(received, _COLLECTIONS):
+        for index, (before, after) in enumerate(_paired_items(sent, received)):
+            yield tuple(_item_type(option, index) for option in options), before, after
+
+
+def _paired_items(sent: Any, received: Any) -> Iterable[tuple[Any, Any]]:
+    """A set has no order, but bytes and their base64 text have the same JSON."""
+    if isinstance(received, _SEQUENCES):
+        return zip(sent, received, strict=True) if len(sent) == len(received) else ()
+
+    with suppress(TypeError, ValueError):  # a validator may have returned any object
+        twins = {to_json(item): item for item in received}
+        return [(item, twins[text]) for item in sent if (text := to_json(item)) in twins]
+    return ()
 
 
 def loses_zone(sent: Any, received: Any) -> bool:
@@ -224,8 +266,12 @@ def _is_base64_of(declared: Any, sent: Any, received: Any) -> bool:
     if not (isinstance(sent, bytes | bytearray) and isinstance(received, str)) or sent == received.encode():
         return False
 
+    return str in union_members(declared) and not _is_any(declared)
+
+
+def _is_any(declared: Any) -> bool:
     members = list(union_members(declared))
-    return str in members and not all(each in members for each in JSON_TYPES)
+    return all(each in members for each in JSON_TYPES)
 
 
 def _is_plain_and_equal(sent: Any, received: Any) -> bool:
@@ -287,6 +333,10 @@ def _in_mapping(
             yield from _differences(kinds, value, received[key], f"{path}[...]", in_record=in_record)
         elif kinds and in_record:
             yield path
+
+
+def _key_type(mapping: Any) -> Any:
+    return (*typing.get_args(mapping), Any)[0]
 
 
 def _value_types(mapping: Any, key: Any) -> list[Any]:

@@ -85,11 +85,13 @@ def holds_row(value: Any) -> bool:
     return any(map(is_row_class, classes_in(value)))
 
 
-def classes_in(value: Any) -> Iterator[type]:
+def classes_in(value: Any, *, with_keys: bool = False) -> Iterator[type]:
     """Yield the class of each object that `objects_in` visits, including the scalars. A class may be repeated.
 
     This is many times as fast, since Python runs once for each class on a level of the value, and not for each item.
     A class is yielded before the fields of its instances are read. So stop at a row, which could start a query.
+
+    with_keys: also visit the keys of mappings.
     """
     seen: dict[int, Any] = {}  # the values keep their ids from being reused
     level = [value]
@@ -104,6 +106,8 @@ def classes_in(value: Any) -> Iterator[type]:
                 holders = _take_unseen(holders, seen)
             for items in _items_of(kind, holders):
                 next_level += items
+            if with_keys and issubclass(kind, Mapping):
+                next_level += chain.from_iterable(holders)
 
         if not next_level:
             return

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from enum import Enum
 from functools import cached_property, lru_cache
-from typing import Any, NamedTuple, get_args, get_origin
+from typing import Any, NamedTuple, get_origin
 
 import msgspec
 
@@ -78,12 +78,8 @@ class ValueType:
 
     @cached_property
     def declares_text(self) -> bool:
-        """Whether the value or a part of it may be declared as `str`. The keys of a dict do not count."""
-        parts = list(type_facts.parts(self.kind))
-        has_fields = self.has_classes_of_program or any(hasattr(part, "__required_keys__") for part in parts)
-        if self.kind is str or has_fields:
-            return str in parts
-        return any(str in (get_args(part)[1:] if get_origin(part) is dict else get_args(part)) for part in parts)
+        """Whether the value or a part of it, such as a key, may be declared as `str`."""
+        return str in type_facts.parts(self.kind)
 
     def takes_text_for_bytes(self, value: Any) -> bool:
         return isinstance(value, str) and bytes in self._classes
