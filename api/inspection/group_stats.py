@@ -25,7 +25,7 @@ from raftq.queues.views.view import View
 #: Maximum number of leased messages that are scanned to find the leases of the listed groups.
 _LEASED_MAX: Final = 10_000
 #: A listing has two phases: first the blocked groups, in which no message can be leased, then the others. With
-#: `single_pass`, it has one phase for all groups. A cursor is the letter of its phase, followed by the last group key.
+#: `each_once`, it has one phase for all groups. A cursor is the letter of its phase, followed by the last group key.
 _BLOCKED = "b"
 _OTHERS = "o"
 _ALL = "a"
@@ -78,9 +78,9 @@ class GroupPage(ResponseStruct):
 
 
 async def of_queue(ctx: RequestContext) -> Response:
-    """GET /v1/queues/{queue}/groups?limit=&cursor=&single_pass=&consistency=: List the group keys of a queue with
+    """GET /v1/queues/{queue}/groups?limit=&cursor=&each_once=&consistency=: List the group keys of a queue with
     `fair` or `max_leased_per_group`. Groups in which no message can be leased come first, so a group that changes
-    meanwhile can be missing or repeated. `single_pass` lists each group once, and sorts only within a page. A page ends
+    meanwhile can be missing or repeated. `each_once` prevents that, and sorts only within a page. A page ends
     after a few thousand keys, and may be empty although there are more: continue with its cursor.
     """
     queue = ctx.queue
@@ -109,7 +109,7 @@ async def of_queue(ctx: RequestContext) -> Response:
 
 def _parse_cursor(ctx: RequestContext) -> str:
     """Return the request's cursor. Raises Problem 422 if it is invalid."""
-    first_phase = _ALL if bool_parameter(ctx, "single_pass") else _BLOCKED
+    first_phase = _ALL if bool_parameter(ctx, "each_once") else _BLOCKED
     cursor = ctx.query.get("cursor") or first_phase
     if cursor[0] not in (_BLOCKED, _OTHERS, _ALL):
         raise invalid("query.cursor", "give the cursor of an earlier page, unchanged")

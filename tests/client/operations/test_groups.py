@@ -44,11 +44,11 @@ async def test_a_group_that_is_leased_or_freed_during_the_listing_is_listed_once
 async def test_a_node_of_the_last_release_lists_the_groups_too(client, monkeypatch):
     get = client._get
 
-    async def refuse_single_pass(*arguments, **query):
-        if "single_pass" in query:
-            raise Refused(422, {"field": "query.single_pass", "reason": "unknown_field"})
+    async def refuse_each_once(*arguments, **query):
+        if "each_once" in query:
+            raise Refused(422, {"field": "query.each_once", "reason": "unknown_field"})
         return await get(*arguments, **query)
 
-    monkeypatch.setattr(client, "_get", refuse_single_pass)
+    monkeypatch.setattr(client, "_get", refuse_each_once)
 
     assert [each.group for each in await client.groups("jobs")] == NAMES

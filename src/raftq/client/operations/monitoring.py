@@ -125,9 +125,9 @@ class MonitoringOperations(BaseOperations):
         """
         path = queue_path(queue, "/groups")
         try:
-            groups = await self._list(path, "groups", GroupState, consistency, single_pass="true")
+            groups = await self._list(path, "groups", GroupState, consistency, each_once="true")
         except Refused as error:
-            is_older_node = error.fields.get("field") == "query.single_pass"  # 0.17.0
+            is_older_node = error.fields.get("field") == "query.each_once"  # 0.17.0
             if not is_older_node:
                 raise
             groups = await self._list(path, "groups", GroupState, consistency)
