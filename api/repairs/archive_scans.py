@@ -1,4 +1,4 @@
-"""Indexes of the archive that a replay needs besides its range: ended dead letters, and the origins of purged copies.
+"""Indexes of the archive that a replay needs besides its range: ended dead letters, and what purges have removed.
 
 A node reads each record once, and caches the index for the later steps. The archive only grows, so a later request
 reads only the new log entries. One request reads a bounded part, and the client repeats it until the index is complete.
@@ -9,7 +9,7 @@ from abc import ABC, abstractmethod
 from bisect import bisect_right, insort
 from collections.abc import Iterator
 from operator import itemgetter
-from typing import ClassVar, Final, override
+from typing import ClassVar, Final, NamedTuple, override
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -20,7 +20,7 @@ from raftq.api.http.problems import Problem
 from raftq.api.request.shared_state import SharedState
 from raftq.queues import message_format, records
 from raftq.queues.archive.queries import AFTER_ENTRY, Position, Query, Span, without
-from raftq.queues.archive.records import FINISHED, PURGED, REMAINS, Leftover, Messages
+from raftq.queues.archive.records import FINISHED, PURGE_OUTCOMES, PURGED, REMAINS, Leftover, Messages
 from raftq.queues.blocks import Block
 from raftq.queues.features import copy_records
 
@@ -31,8 +31,33 @@ _PAGE_RECORDS: Final = 2000
 _STEP_MESSAGES: Final = 500
 #: An unused index is dropped after this long. The slowest replay takes a step every 100 seconds.
 _IDLE_SECONDS: Final = 120.0
+#: Number of messages that share one bitmap of `PurgedMessages`.
+_BITMAP_MESSAGES: Final = 1024
 
 _decode_leftover = msgspec.msgpack.Decoder(Leftover).decode
+
+
+class Departure(NamedTuple):
+    """A message that has left its queue, with the facts that decide the identity of its copy."""
+
+    queue_number: int
+    number: int
+    enqueued_at_ms: int
+    left_at_ms: int
+    is_purged: bool
+    has_signal: bool
+
+    @classmethod
+    def of(cls, record: Messages, offset: int, data: bytes) -> Departure:
+        """`data` is the packed message at this offset of the record."""
+        return cls(
+            record.queue_number,
+            record.first + offset,
+            Block(record.block).enqueued_at_ms,
+            record.at_ms,
+            record.outcome in PURGE_OUTCOMES,
+            message_format.has_signal(data),
+        )
 
 
 class ArchiveScan(ABC):
@@ -84,19 +109,20 @@ class ArchiveScan(ABC):
 
 
 class EndedDeadLetters(ArchiveScan):
-    """The dead letters that have left a dead-letter queue for good. A redriven message is never archived there."""
+    """The dead letters that have ended in a dead-letter queue. A redriven message is never archived there."""
 
     kinds = FINISHED, PURGED
 
     def __init__(self, key: str, since_ms: int) -> None:
         super().__init__(key, since_ms)
-        #: `_origin_key` of a dead letter -> the log entry that archived its end.
-        self._ends: dict[int, int] = {}
+        #: `_origin_key` of a dead letter -> the log entry that archived its last end, and that end. A repair can bring
+        #: a dead letter back, which then ends again.
+        self._ends: dict[int, tuple[int, Departure]] = {}
 
-    def has_ended(self, dead_job: Messages, index: int) -> bool:
-        """Return whether the dead letter of an archived job had ended by this log entry."""
-        end_index = self._ends.get(_origin_key(dead_job.queue_number, dead_job.first, dead_job.at_ms))
-        return end_index is not None and end_index <= index
+    def last_end(self, dead_job: Messages, index: int) -> Departure | None:
+        """Return the last end of an archived job's dead letter, or None unless that was by this log entry."""
+        end = self._ends.get(_origin_key(dead_job.queue_number, dead_job.first, dead_job.at_ms))
+        return end[1] if end is not None and end[0] <= index else None
 
     @override
     def _add(self, record: bytes) -> Iterator[None]:
@@ -110,7 +136,7 @@ class EndedDeadLetters(ArchiveScan):
             is_present = data and not removed >> offset & 1
             if is_present and (origin := message_format.extension_of(data).dead) is not None:
                 key = _origin_key(origin.queue_number, origin.number, origin.dead_at_ms)
-                self._ends.setdefault(key, letters.index)
+                self._ends[key] = letters.index, Departure.of(letters, offset, data)
             yield
 
 
@@ -120,7 +146,7 @@ def _origin_key(queue_number: int, number: int, dead_at_ms: int) -> int:
 
 
 class PurgedCopies(ArchiveScan):
-    """The identities of the copies that were purged. The archive has them among the leftovers of the purge."""
+    """The records of copies that purges have removed. The archive has them among the leftovers of the purge."""
 
     kinds = (REMAINS,)
 
@@ -128,15 +154,17 @@ class PurgedCopies(ArchiveScan):
         super().__init__(key, since_ms)
         #: Queue number -> (first sequence number, record) of each page of copies, in ascending order.
         self._pages: dict[int, list[tuple[int, copy_records.PageRecord]]] = {}
+        #: Identity -> the queue number and the sequence number of its last copy, and the expiry time of its record.
+        self.last_copies: dict[bytes, tuple[int, int, int]] = {}
 
-    def identity_of(self, message: Messages) -> bytes | None:
+    def identity_of(self, message: Departure) -> bytes | None:
         """Return the identity of a purged message's original, or None if the message is no copy."""
         pages = self._pages.get(message.queue_number, [])
-        if not (count_before := bisect_right(pages, message.first, key=itemgetter(0))):
+        if not (count_before := bisect_right(pages, message.number, key=itemgetter(0))):
             return None
 
         first, page = pages[count_before - 1]
-        return page.identity_at(message.first - first)
+        return page.identity_at(message.number - first)
 
     @override
     def _add(self, record: bytes) -> Iterator[None]:
@@ -146,7 +174,37 @@ class PurgedCopies(ArchiveScan):
             page = copy_records.decode_page(leftover.value)
             if page.stored:
                 insort(self._pages.setdefault(queue_number, []), (first, page), key=itemgetter(0))
+            for offset in range(page.stored):
+                if (identity := page.identity_at(offset)) is not None:
+                    self.last_copies[identity] = queue_number, first + offset, page.expires_ms
+                yield
         yield
+
+
+class PurgedMessages(ArchiveScan):
+    """The positions of the messages that purges have removed."""
+
+    kinds = (PURGED,)
+
+    def __init__(self, key: str, since_ms: int) -> None:
+        super().__init__(key, since_ms)
+        #: (queue number, sequence number // `_BITMAP_MESSAGES`) -> a bit for each purged message.
+        self._bitmaps: dict[tuple[int, int], int] = {}
+
+    def has(self, queue_number: int, number: int) -> bool:
+        part, bit = divmod(number, _BITMAP_MESSAGES)
+        return bool(self._bitmaps.get((queue_number, part), 0) >> bit & 1)
+
+    @override
+    def _add(self, record: bytes) -> Iterator[None]:
+        messages = decode_messages(record)
+        removed = records.decode_bits(messages.removed)
+        for offset in range(messages.count):
+            if not removed >> offset & 1:
+                part, bit = divmod(messages.first + offset, _BITMAP_MESSAGES)
+                key = messages.queue_number, part
+                self._bitmaps[key] = self._bitmaps.get(key, 0) | 1 << bit
+            yield
 
 
 class ScanCache:

@@ -44,9 +44,10 @@ def of_copy(copy: MessageCopy, cluster_id: str, queue: str, salt: str) -> bytes:
 
 def with_signal_mark(identity: bytes, data: bytes) -> bytes:
     """Set the bit that `of_copy` describes, if the packed message has got its signal."""
-    if not message_format.has_signal(data):
-        return identity
+    return signal_marked(identity) if message_format.has_signal(data) else identity
 
+
+def signal_marked(identity: bytes) -> bytes:
     marked = bytearray(identity)
     marked[_HASH_BYTES] |= _HAS_SIGNAL
     return bytes(marked)

@@ -13,9 +13,9 @@ from raftq.api.archive.routes import archived_name
 from raftq.api.http import identifiers, problems
 from raftq.api.http.responses import Response
 from raftq.api.repairs import archive_scans, queue_copy, replay_pages, run_schemas, runs
-from raftq.api.repairs.archive_scans import EndedDeadLetters, PurgedCopies
+from raftq.api.repairs.archive_scans import EndedDeadLetters, PurgedCopies, PurgedMessages
 from raftq.api.repairs.page_sender import Outgoing
-from raftq.api.repairs.replay_repeats import REPEATS, RepeatCheck, Verdict
+from raftq.api.repairs.replay_repeats import REPEATS, DeadLetterCheck, PurgeHistory, QueueCopies, RepeatCheck, Verdict
 from raftq.api.repairs.run_schemas import ReplayProgress, ReplayRequest
 from raftq.api.repairs.runs import Run, RunStore
 from raftq.api.repairs.targets import Target
@@ -27,6 +27,7 @@ from raftq.api.request.search_text import search_forms
 from raftq.queues import message_format
 from raftq.queues.archive.queries import AFTER_ENTRY, Query, Span
 from raftq.queues.archive.records import FINISHED, PURGE_OUTCOMES, PURGED, Messages
+from raftq.queues.features.copy_records import KEEP_MS
 from raftq.queues.views.view import View
 
 #: Number of messages that one request of a dry run counts.
@@ -84,6 +85,10 @@ class _Step:
         self._mode = view.archive_mode(self._key)
         self._query = _query(self._key, partition, request)
         self._reader = ArchiveReader(ctx.node, archive, view, self._key)
+        # A queue that discards its failed messages now may have had the implicit dead-letter queue before.
+        self._dead_letter_key = view.names(view.dead_letters_to(self._key) or f"{self._key}.dead")[-1]
+        #: The numbers of both queues at the reader's last log entry, so that a later purge does not look like a gap.
+        self._numbers = {key: Target(ctx, key).mark.numbers for key in (self._key, self._dead_letter_key)}
         times = request.since_ms, request.until_ms, request.since_seconds_ago, request.until_seconds_ago
         selection = self._query.outcomes, request.worker or None, request.text or None, request.id
         self._store = RunStore(ctx, view, ReplayRun, [ctx.queue, times, selection])
@@ -212,61 +217,61 @@ class _Step:
             if purge.state == "too-large" and purge.events[0].index > run.start[0]
         ]
 
-    async def _unchecked_warnings(self, run: ReplayRun) -> list[str]:
-        """Return a warning for each kind of repeated job that `RepeatCheck` cannot find."""
-        warnings = []
-        if "dead" in self._query.outcomes:
-            warnings.append(
-                "A replay cannot tell whether an undo, a replay or a restore has brought back the dead letters of "
-                "these jobs. If so, do not redrive them too."
-            )
-
-        # A purged job can only have returned after its own purge, so it takes a second one to forget that.
-        needed = 1 if FINISHED in self._query.streams else 2
-        await self._reader.load_coverage([PURGED])
-        times = [purge.events[0].at_ms for purge in await self._reader.purges(needed)]
-        if len(times) == needed and times[-1] >= _start_ms(run):
-            warnings.append(
-                f"The queue was purged or deleted at {runs.time_text(times[0])}, so it cannot tell which jobs a "
-                "replay or an undo has returned before then. Those would be enqueued again."
-            )
-        return warnings
-
     async def _repeat_check(self, run: ReplayRun) -> RepeatCheck:
         """Gather the facts that tell which jobs of the range would run twice. Raises Problem 409 until it has all."""
-        replica = self._ctx.node.replica
-        index = run.as_of[0]
+        if run.repeated == "send":
+            purges = await self._selected_purges(run)
+            return RepeatCheck(await self._copies(run, self._reader, self._key, purges), None)
 
-        dead_letters = None
-        if "dead" in self._query.outcomes and run.repeated != "send":
-            dead_letters = await self._ended_dead_letters(run)
+        dead_letters = await self._dead_letter_check(run) if "dead" in self._query.outcomes else None
+        return RepeatCheck(await self._copies_with_history(run, self._reader, self._key), dead_letters)
 
-        purged_copies = None
-        undo_targets: dict[int, str] = {}
-        if purges := await self._selected_purges(run):
-            scans = archive_scans.cache_of(self._ctx.shared)
-            purged_copies = await scans.get(PurgedCopies, self._reader, self._key, run.since_ms, index)
-            undo_targets = self._undo_targets(purges)
-
-        cluster_id = replica.status().cluster_id
-        return RepeatCheck(replica, cluster_id, self._key, index, dead_letters, purged_copies, undo_targets)
-
-    async def _ended_dead_letters(self, run: ReplayRun) -> EndedDeadLetters:
-        view = self._ctx.node.replica.stale()
-        # A queue that discards its failed messages now may have had the implicit dead-letter queue before.
-        key = view.names(view.dead_letters_to(self._key) or f"{self._key}.dead")[-1]
-        reader = self._reader.for_queue(view, key)
+    async def _dead_letter_check(self, run: ReplayRun) -> DeadLetterCheck:
+        key = self._dead_letter_key
+        reader = self._reader.for_queue(self._ctx.node.replica.stale(), key)
         await reader.load_coverage([FINISHED, PURGED])
 
         index = run.as_of[0]
-        if self._is_new_run and self._request.cursor is None:
-            _check_recorded([purge for purge in await reader.purges(PAGE_MAX) if purge.events[0].index <= index])
-        return await archive_scans.cache_of(self._ctx.shared).get(EndedDeadLetters, reader, key, run.since_ms, index)
+        copies = await self._copies_with_history(run, reader, key)
+        ends = await archive_scans.cache_of(self._ctx.shared).get(EndedDeadLetters, reader, key, run.since_ms, index)
+        return DeadLetterCheck(ends, copies, index)
 
-    def _undo_targets(self, purges: list[Purge]) -> dict[int, str]:
+    async def _copies(self, run: ReplayRun, reader: ArchiveReader, key: str, purges: list[Purge]) -> QueueCopies:
+        purged_copies = None
+        if purges:
+            scans = archive_scans.cache_of(self._ctx.shared)
+            purged_copies = await scans.get(PurgedCopies, reader, key, run.since_ms, reader.whole.last)
+
+        replica = self._ctx.node.replica
+        undo_targets = self._undo_targets(key, purges)
+        return QueueCopies(replica, replica.status().cluster_id, key, purged_copies, None, undo_targets)
+
+    async def _copies_with_history(self, run: ReplayRun, reader: ArchiveReader, key: str) -> QueueCopies:
+        """Also find the copies that the queue has forgotten since the start of the range."""
+        await reader.load_coverage([PURGED])
+        purges = [purge for purge in await reader.purges(PAGE_MAX) if purge.events[0].at_ms >= run.since_ms]
+        _check_recorded(purges)
+        copies = await self._copies(run, reader, key, purges)
+
+        removed = None
+        if copies.purged_copies is not None and copies.purged_copies.last_copies:
+            scans = archive_scans.cache_of(self._ctx.shared)
+            removed = (
+                copies.purged_copies,
+                await scans.get(PurgedMessages, reader, key, run.since_ms, reader.whole.last),
+            )
+
+        now_ms = reader.whole.last_ms
+        numbers = {*self._numbers[key], *(event.queue_number for purge in purges for event in purge.events)}
+        # A purge after the start of the run hides nothing from its dry run, and `must_start_again` judges that purge.
+        incomplete = [purge.events[0] for purge in purges if purge.state != "complete"]
+        times = [event.at_ms for event in incomplete if event.index <= run.as_of[0] and event.at_ms > now_ms - KEEP_MS]
+        return copies._replace(history=PurgeHistory(removed, numbers, max(times, default=0), now_ms))
+
+    def _undo_targets(self, key: str, purges: list[Purge]) -> dict[int, str]:
         targets: dict[int, str] = {}
         for purge in purges:
-            undo = store_of_purge(self._ctx, self._key, purge).latest
+            undo = store_of_purge(self._ctx, key, purge).latest
             if undo is not None and undo.to is not None:
                 targets |= {event.queue_number: identifiers.queue_key(undo.to) for event in purge.events}
         return targets
@@ -351,7 +356,6 @@ class _Step:
         warnings = await self._too_large_warnings(run) if self._request.cursor is None else []
         if None in reasons:
             warnings += self._warnings(run, records)
-            warnings += [] if check is None else await self._unchecked_warnings(run)
         return replace(
             _progress(run),
             left=reasons.count(None),

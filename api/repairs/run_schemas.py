@@ -99,7 +99,7 @@ class ReplayProgress(_Progress, kw_only=True):
     left: Count
     cursor: str | None
     #: Only in the dry run of a new run: the jobs that this request found, and that `left` lacks because they could run
-    #: twice. `left_out` has them as `repeated` and `dead_letter`.
+    #: twice. `left_out` has them as `repeated`, `dead_letter` and `forgotten`.
     repeated: Count = 0
 
 

@@ -49,6 +49,7 @@ _SKIPPED: Final = (
     "duplicate",
     "copy",
     "dead_letter",
+    "forgotten",
 )
 #: The state machine applies a page at once, and also records each copy. More would block the event loop for too long.
 _STEP_COPIES_MAX: Final = 400

@@ -13,7 +13,7 @@ from raftq.api.http.request_schemas import Schema
 from raftq.api.repairs import archive_scans, run_schemas, runs
 from raftq.api.request.context import RequestContext
 from raftq.client.errors import Refused
-from raftq.queues.archive.records import FINISHED
+from raftq.queues.archive.records import FINISHED, PURGED
 from raftq.replication.replica import OutcomeUnknown
 from tests.api.archive.helpers import finish
 from tests.api.repairs.replays_helpers import REPLAY, bodies, library, purge  # noqa: F401 - fixtures
@@ -310,38 +310,142 @@ async def test_no_mix_of_replays_redrives_and_an_undo_returns_a_job_twice(cluste
     assert sorted(bodies(cluster)) == sorted(jobs)
 
 
-async def blind_spots(cluster, **selection):
-    preview = (await cluster.client("POST", REPLAY, {"dry_run": True, **selection})).json
-    return [warning for warning in preview["warnings"] if "cannot tell" in warning]
+async def purge_other_jobs(cluster, method="POST"):
+    await cluster.client.enqueue("unrelated")
+    await purge(cluster, method)
+    await cluster.client.enqueue("new")
+    await work(cluster)
 
 
-async def test_a_replay_says_that_a_purge_has_made_the_queue_forget_its_replayed_jobs(cluster, library):
-    await cluster.run_jobs("ada")
-    assert await blind_spots(cluster) == []
+@pytest.mark.parametrize("method", ["POST", "DELETE"])
+@pytest.mark.parametrize("settings", [{}, {"partitions": 2}], ids=str)
+async def test_a_first_replay_after_a_purge_needs_no_choice(cluster, library, settings, method):
+    await library.define_queue("jobs", settings)
+    await cluster.run_jobs("job ada")
+    await purge_other_jobs(cluster, method)
 
+    await library.replay_archived("jobs", text="job")
+    await library.replay_archived("jobs", text="job")
+    assert bodies(cluster) == ["job ada"]
+
+
+@pytest.mark.parametrize("method", ["POST", "DELETE"])
+@pytest.mark.parametrize("settings", [{}, {"partitions": 2}], ids=str)
+async def test_a_purge_hides_no_job_that_was_replayed_and_has_run(cluster, library, settings, method):
+    await library.define_queue("jobs", settings)
+    await cluster.run_jobs("job ada", "job bob", "job eve")
     await library.replay_archived("jobs", text="ada")
     await work(cluster)
-    await cluster.client.enqueue("unrelated")
+    await library.replay_archived("jobs", text="bob")
+    await purge_other_jobs(cluster, method)
+
+    assert "1 job could run twice (1 already returned" in await refusal(cluster, library, text="job")
+    await library.replay_archived("jobs", text="job", repeated="skip")
+    assert sorted(bodies(cluster)) == ["job bob", "job eve"]
+
+
+async def test_a_replay_returns_a_job_whose_copy_was_purged(cluster, library):
+    await cluster.run_jobs("ada")
+    await library.replay_archived("jobs", text="ada")
     await purge(cluster)
 
-    [warning] = await blind_spots(cluster)
-    assert "a replay or an undo has returned before" in warning
-    assert await blind_spots(cluster, repeated="send") == []
+    await library.replay_archived("jobs")
+    assert bodies(cluster) == ["ada"]
 
 
-async def test_a_replay_of_dead_jobs_warns_of_dead_letters_that_were_brought_back(cluster, library):
-    await kill(cluster, "ada")
-    await work(cluster, DEAD)
-
-    [warning] = await blind_spots(cluster, outcomes=["dead"])
-    assert "do not redrive" in warning
-
-
-async def test_a_replay_of_purged_jobs_warns_only_after_a_second_purge(cluster, library):
+async def test_a_second_purge_hides_no_job_that_an_undo_has_returned(cluster, library):
     await cluster.client.enqueue("ada")
     await purge(cluster)
-    assert await blind_spots(cluster, outcomes=["purged"]) == []
+    await library.undelete_queue("jobs")
+    await work(cluster)
+    await purge_other_jobs(cluster)
 
+    await refusal(cluster, library, outcomes=["purged"])
+    assert (await finish(cluster, REPLAY, outcomes=["purged"]))["skipped"] == 1
+    assert bodies(cluster) == ["unrelated"]
+
+
+async def test_a_replay_waits_until_a_later_purge_is_archived(cluster, library):
+    await cluster.run_jobs("ada")
     await cluster.client.enqueue("bob")
+    await library.purge_queue("jobs")
+    assert (await cluster.client("POST", REPLAY, {})).json["reason"] == "purge-recording"
+
+
+@pytest.fixture
+def no_room_for_purges(cluster, library):
+    cluster.members[0].archive.purge_bytes_max = 0
+
+
+@pytest.mark.usefixtures("no_room_for_purges")
+@pytest.mark.parametrize(("repeated", "expected"), [("skip", ["new"]), ("send", ["ada", "new"])])
+async def test_jobs_from_before_a_purge_that_was_too_large_need_a_choice(cluster, library, repeated, expected):
+    await cluster.run_jobs("ada")
+    await purge_other_jobs(cluster)
+
+    assert "1 job could run twice (1 from before a purge" in await refusal(cluster, library)
+    await library.replay_archived("jobs", repeated=repeated)
+    assert bodies(cluster) == expected
+
+
+@pytest.mark.usefixtures("no_room_for_purges")
+async def test_a_replay_resumes_after_a_purge_that_was_too_large(cluster, library):
+    await cluster.run_jobs(*"abcde")
+    await cluster.client("POST", REPLAY, {})
     await purge(cluster)
-    assert len(await blind_spots(cluster, outcomes=["purged"])) == 1
+
+    await library.replay_archived("jobs")
+    assert bodies(cluster) == [*"abcde"]
+
+
+async def test_jobs_from_before_a_purge_in_a_gap_need_a_choice(cluster, library, monkeypatch):
+    await cluster.run_jobs("ada")
+    before = cluster.client.replica.index
+    await purge_other_jobs(cluster)
+    archive = cluster.members[0].archive
+    coverage = await archive.coverage()
+
+    async def without_the_purge():
+        return coverage | {PURGED: [span._replace(last=before) for span in coverage[PURGED]]}
+
+    monkeypatch.setattr(archive, "coverage", without_the_purge)
+    assert "1 job could run twice (1 from before a purge" in await refusal(cluster, library)
+    await library.replay_archived("jobs", text="new")
+    assert bodies(cluster) == ["new"]
+
+
+async def purge_dead_letters(cluster, library):
+    await library.purge_queue(DEAD)
+    cluster.expire()
+
+
+@pytest.mark.parametrize("to", [None, "other"])
+async def test_a_dead_letter_that_was_brought_back_has_not_ended(cluster, library, to):
+    await kill(cluster, "ada")
+    await purge_dead_letters(cluster, library)
+    await library.undelete_queue(DEAD, to=to)
+    assert "1 whose dead letter may still exist" in await refusal(cluster, library, outcomes=["dead"])
+
+
+async def test_a_dead_letter_that_was_brought_back_and_redriven_has_not_ended(cluster, library):
+    await kill(cluster, "ada")
+    await purge_dead_letters(cluster, library)
+    await library.undelete_queue(DEAD)
+    await library.redrive_messages(DEAD, [letter.id for letter in (await library.peek(DEAD)).messages])
+    await work(cluster)
+    await kill(cluster, "bob")
+    await purge_dead_letters(cluster, library)
+
+    await library.replay_archived("jobs", outcomes=["dead"], repeated="skip")
+    assert bodies(cluster) == ["bob"]
+
+
+@pytest.mark.parametrize("is_purged", [False, True])
+async def test_a_dead_letter_that_has_ended_a_second_time_needs_no_choice(cluster, library, is_purged):
+    await kill(cluster, "ada")
+    await purge_dead_letters(cluster, library)
+    await library.undelete_queue(DEAD)
+    await (purge_dead_letters(cluster, library) if is_purged else work(cluster, DEAD))
+
+    await library.replay_archived("jobs", outcomes=["dead"])
+    assert bodies(cluster) == ["ada"]

@@ -20,6 +20,7 @@ _MISSING: Final = {
     "gone": "copied by an earlier restore, undo or replay, and gone since: unknown whether finished, replaced or lost",
     "unchecked": "copied by an earlier restore, undo or replay: it is unknown whether still there, finished or lost",
     "dead_letter": "its dead letter may still exist, or may have been redriven",
+    "forgotten": "it may have returned before a purge or deletion that the archive lacks",
     "duplicate": "the queue has got a message with the same dedup id",
     "replaced": "superseded by a newer message with the same replace key",
     "expired": "past expires_seconds",

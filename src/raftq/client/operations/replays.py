@@ -310,6 +310,7 @@ def describe_repeats(plan: ReplayProgress) -> str:
     reasons = {
         "repeated": "already returned by a replay, an undo or a restore",
         "dead_letter": "whose dead letter may still exist, or may have been redriven",
+        "forgotten": "from before a purge or deletion that the archive lacks, so that earlier repairs are unknown",
     }
     counts = [f"{plan.left_out[kind].count:,} {reason}" for kind, reason in reasons.items() if kind in plan.left_out]
     jobs = "1 job" if plan.repeated == 1 else f"{plan.repeated:,} jobs"
