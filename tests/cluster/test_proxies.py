@@ -5,8 +5,11 @@ import os
 import re
 import shutil
 import ssl
-from contextlib import AsyncExitStack, asynccontextmanager
+import threading
+import time
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from itertools import batched
+from socketserver import BaseRequestHandler, ThreadingTCPServer
 
 import aiohttp
 import pytest
@@ -39,11 +42,15 @@ async def until_polls(cluster, tls, count, gauge="raftq_waiters"):
             await asyncio.sleep(0.05)
 
 
+def require(name):
+    if shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin") is None:
+        skip_or_fail(f"{name} is not installed")
+
+
 @asynccontextmanager
 async def behind_proxy(name, folder, nodes=3):
     """Yield a cluster, the URL of its proxy, and the folder with the certificates and the proxy's log."""
-    if shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin") is None:
-        skip_or_fail(f"{name} is not installed")
+    require(name)
     port, tls = free_port(), folder / "tls"
     url = f"https://127.0.0.1:{port}"
     cluster = LocalCluster(folder, nodes, settings={**proxies.issue_certificate(tls), "api-url": url})
@@ -87,6 +94,40 @@ async def test_polls_streams_and_backups_pass_and_programs_leave_a_frozen_leader
         for number in range(6):
             await client.queue("jobs").enqueue(number)
         assert sorted(await asyncio.gather(*polls)) == list(range(6))
+
+
+@contextmanager
+def overloaded_node(tls):
+    """Yield the address of a server that begins each TLS handshake only after 1.5 seconds."""
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(tls / "queue.pem")
+
+    class Handler(BaseRequestHandler):
+        def handle(self):
+            time.sleep(1.5)
+            with suppress(OSError), context.wrap_socket(self.request, server_side=True) as connection:
+                connection.recv(65536)
+                connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+
+    with ThreadingTCPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            yield f"127.0.0.1:{server.server_address[1]}"
+        finally:
+            server.shutdown()
+
+
+async def test_haproxy_completes_its_handshakes_with_nodes_that_are_too_slow_for_its_checks(tmp_path):
+    require("haproxy")
+    port = free_port()
+    proxies.issue_certificate(tmp_path)
+    with overloaded_node(tmp_path) as address, proxies.running("haproxy", tmp_path, port, [address] * 3):
+        await until(lambda: (tmp_path / "proxy.log").read_text().count("is DOWN") == 3)
+
+        connector = aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=tmp_path / "ca.crt"))
+        async with aiohttp.ClientSession(connector=connector) as session:
+            response = await session.get(f"https://127.0.0.1:{port}/healthz")
+            assert response.status == 200
 
 
 @pytest.mark.extended
