@@ -253,3 +253,34 @@ def test_a_default_that_its_field_would_refuse_or_that_is_a_model_stays_unset():
     [account] = Chain(Account(id=1), Account).run()
     assert account.model_dump(exclude_unset=True) == {"id": 1}
     assert account.address.model_fields_set == set()
+
+
+@pytest.mark.parametrize(
+    ("value", "kind", "expected"),
+    [
+        (b"ada", bytes, b"ada"),
+        ({"name": b"ada"}, dict[str, bytes], {"name": b"ada"}),
+        ({b"name": b"ada"}, dict[bytes, bytes], {b"name": b"ada"}),
+        ({"name": b"ada"}, dict[str, Any], {"name": "YWRh"}),
+        (b"ada", Any, "YWRh"),
+        ("YWRh", bytes, b"ada"),
+        ("ada", str, "ada"),
+    ],
+)
+def test_bytes_reach_a_step_that_declares_bytes_or_takes_plain_json(value, kind, expected):
+    assert Chain(value, kind).run() == [expected]
+
+
+@pytest.mark.parametrize(
+    ("value", "kind"),
+    [(b"ada", str), (b"ada", str | None), ([b"ada"], list[str]), ({b"name": b"ada"}, dict[str, str])],
+)
+@with_memory_node
+async def test_bytes_never_reach_a_step_as_base64_where_it_declares_text(client, value, kind):
+    chain = Chain(value, kind, worker=Worker(client))
+    await chain.give.using(then=chain.steps).aenqueue()
+    await drain(chain.worker)
+
+    [letter] = [each async for each in client.find("raftq.tasks.dead")]
+    assert "would turn into each other as base64" in letter.dead_letter.reason
+    assert chain.got == []
