@@ -1,7 +1,7 @@
 """Proposes a publish. The body filters of a large one are matched first, in steps that do not block the loop."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import Iterator
 from typing import Final
 
 from msgspec.structs import asdict
@@ -54,7 +54,7 @@ async def _match(ctx: RequestContext, command: Publish, texts: list[bytes]) -> d
         async with ctx.shared.matching_lock:
             if ctx.disconnected:
                 raise ConnectionResetError("the client closed the connection")
-            has_more = await anext(steps, False)
+            has_more = next(steps, False)
             await asyncio.sleep(0)
     return {publishing.filter_digest(text): bytes(found) for text, found in matches.items()}
 
@@ -65,7 +65,7 @@ def _will_be_refused(command: Publish, subscriptions: int) -> bool:
     return copies > publishing.COPIES_MAX or _size(command) * subscriptions > publishing.COPIED_BYTES_MAX
 
 
-async def _match_in_steps(command: Publish, matches: dict[bytes, bytearray]) -> AsyncIterator[bool]:
+def _match_in_steps(command: Publish, matches: dict[bytes, bytearray]) -> Iterator[bool]:
     """Append to the matches of each filter, and yield True after each step."""
     parsed_filters = [(cached_filter(text), found) for text, found in matches.items()]
     step_bytes = 0
@@ -73,8 +73,6 @@ async def _match_in_steps(command: Publish, matches: dict[bytes, bytearray]) -> 
         body = message.body
         parsed_body = filters.parse_body(body)
         for message_filter, found in parsed_filters:
-            if len(body) >= STEP_BYTES:  # each filter may go through the whole body
-                await asyncio.sleep(0)
             found.append(message_filter.matches_parsed(attributes, parsed_body))
         del parsed_body  # it is many times as large as the text, and other requests run next
         step_bytes += len(body)

@@ -51,33 +51,6 @@ async def test_each_body_is_parsed_once_and_only_a_few_in_each_iteration_of_the_
     assert (parsed.total(), max(parsed.values())) == (2 * COUNT, 4)
 
 
-async def test_the_loop_runs_between_the_filters_of_a_large_body_and_only_one_is_parsed(client, monkeypatch):
-    client.replica.apply(commands.DefineTopic("default/orders"))
-    for n in range(3):
-        client.replica.apply(commands.Subscribe("default/orders", f"default/jobs-{n}", b'{"$body":{"n":[%d]}}' % n))
-    steps = []
-    iteration = 0
-
-    def noting(name, function):
-        def call(*arguments):
-            steps.append((iteration, name))
-            return function(*arguments)
-
-        return call
-
-    monkeypatch.setattr(filters, "parse_body", noting("parse", filters.parse_body))
-    monkeypatch.setattr(filters.Filter, "matches_parsed", noting("match", filters.Filter.matches_parsed))
-    message = {"body": {"n": 1, "text": "x" * publishes.STEP_BYTES}}
-    publishing = asyncio.gather(*[client("POST", "/v1/topics/orders/messages", message) for _ in range(2)])
-    while not publishing.done():
-        iteration += 1
-        await asyncio.sleep(0)
-
-    assert [name for _, name in steps] == ["parse", "match", "match", "match"] * 2
-    assert len(dict(steps)) == len(steps)
-    assert [len(await client.lease(f"jobs-{n}", max=10)) for n in range(3)] == [0, 2, 0]
-
-
 @pytest.mark.parametrize("changes", [1, publishes.ROUNDS_MAX + 1])
 async def test_the_filters_at_the_time_of_the_commit_decide(client, monkeypatch, changes):
     subscribe(client, 0)
