@@ -528,13 +528,13 @@ async def test_a_worker_waits_for_a_missing_queue_and_logs_it_once(
     node: Node, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     caplog.set_level(logging.INFO)
-    monkeypatch.setattr(run_loop, "REFUSAL_PAUSE_SECONDS", 0.001)
-    urls: list[str] = []
-    async with client_of(node, lambda exchange: urls.append(exchange.url)) as client:
+    monkeypatch.setattr(run_loop, "MISSING_QUEUE_POLL_SECONDS", 0.001)
+    looks: list[str] = []
+    async with client_of(node, lambda exchange: looks.append(exchange.url)) as client:
         worker, seen = Worker(client), []
         worker.handler(QUEUE)(lambda delivery: seen.append(delivery.body))
         async with at_work(worker):
-            await until(lambda: sum(url.endswith("/lease") for url in urls) > 1)
+            await until(lambda: sum(url.endswith("/stats") for url in looks) > 3)
             await enqueued(client, 1)
             await until(lambda: seen)
     waiting, there, *_ = caplog.messages

@@ -245,8 +245,7 @@ class Prefetcher:
         self._lease_seconds = lease_seconds
         self._wait_seconds_max = min(WAIT_SECONDS, lease_seconds * WAIT_FRACTION)
         self._groups = groups
-        #: A worker clears this once the queue exists, to learn of a deletion.
-        self.wait_for_queue = wait_for_queue
+        self._wait_for_queue = wait_for_queue
         self.work = WorkSpec(f"the work on {queue}")
         self.size = PrefetchSize(prefetch)
         self.buffer = MessageBuffer()
@@ -437,7 +436,7 @@ class Prefetcher:
             "request_id": unique_id(),
             "request_seconds": REQUEST_SECONDS,
         }
-        if self.wait_for_queue:
+        if self._wait_for_queue:
             arguments["wait_for_queue"] = True
         suspended_seconds = self._client.leases.check_suspension()
         sent_at = asyncio.get_running_loop().time()

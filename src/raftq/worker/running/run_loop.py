@@ -55,8 +55,8 @@ from raftq.worker.threads.kept_locks import KeptLocks
 from raftq.worker.threads.thread_pool import CLEAN_UP_SECONDS, ThreadPool, cancel_and_wait, name_of
 from raftq.worker.worker_loop import WorkerLoop
 
-#: The pause before a new consumer replaces one whose lease request was refused.
-REFUSAL_PAUSE_SECONDS = 1.0
+#: Poll interval while the worker waits for a missing queue to be created.
+MISSING_QUEUE_POLL_SECONDS = 1.0
 #: Poll interval while the worker waits for the queues to become empty.
 EMPTY_POLL_SECONDS = 0.05
 #: How long the worker waits to get a suspected poison message back, which it has released while other jobs finished.
@@ -94,9 +94,8 @@ class _QueueTasks:
         #: Number of tasks that are waiting for the `working` semaphore.
         self.idle = 0
         self.consumer: Consumer | None = None
-        #: True from a node's report that the queue does not exist until its next message. New consumers then wait for
-        #: the queue in their long polls. The worker does not create the queue, which may have been deleted on purpose.
-        self.is_missing = False
+        #: Held by the one task that polls for the queue while the queue does not exist.
+        self.missing = asyncio.Lock()
         #: The queue's internal numbers for which its settings have been checked. Each message id begins with that
         #: number, and a queue that is deleted and created again gets a new one. A new number is the worker's only sign
         #: of this, because a waiting long poll does not report the deletion.
@@ -467,29 +466,24 @@ class WorkerRun:
     ) -> None:
         """The body of one task: pass each new consumer to `consume`, and wait for the queue if it is missing.
 
-        Raises Refused, except for a 404. A proxy's refusal is raised only if no node has ever responded, as with a
-        wrong URL.
+        Raises Refused. A proxy's refusal is raised only if no node has ever responded, as with a wrong URL.
         """
         while (consumer := await self._consumer(binding, queue_tasks)) is not None:
             try:
                 await consume(consumer)
             except Refused as error:
-                is_from_known_proxy = is_foreign(error) and internals.has_reached_node(self._client_of(binding))
-                if not is_from_known_proxy and not isinstance(error, NotFound):
+                if is_foreign(error) and internals.has_reached_node(self._client_of(binding)):
+                    _repeated_log.warning(f"cannot lease messages of {binding.queue}, retrying: {error}")
+                    await self._unless_stopping(asyncio.sleep(MISSING_QUEUE_POLL_SECONDS))
+                elif isinstance(error, NotFound):
+                    async with queue_tasks.missing:
+                        if queue_tasks.consumer is consumer:
+                            await self._unless_stopping(self._wait_for_queue(binding))
+                else:
                     raise
-                if queue_tasks.consumer is consumer:
-                    await self._pause_after_refusal(binding, queue_tasks, error)
             if queue_tasks.consumer is consumer:
                 self._consumers.discard(consumer)
                 queue_tasks.consumer = None
-
-    async def _pause_after_refusal(self, binding: QueueBinding, queue_tasks: _QueueTasks, error: Refused) -> None:
-        if is_foreign(error):
-            _repeated_log.warning(f"cannot lease messages of {binding.queue}, retrying: {error}")
-        elif not queue_tasks.is_missing:
-            queue_tasks.is_missing = True
-            _log.info("waiting for the queue %s, which does not exist: its first message creates it", binding.queue)
-        await self._unless_stopping(asyncio.sleep(REFUSAL_PAUSE_SECONDS))
 
     async def _consumer(self, binding: QueueBinding, queue_tasks: _QueueTasks) -> Consumer | None:
         """Return the queue's shared consumer, creating it if needed. Return None when the worker stops."""
@@ -502,8 +496,7 @@ class WorkerRun:
             return None
 
         if queue_tasks.consumer is None:
-            queue = self._client_of(binding).queue(binding.queue)
-            queue_tasks.consumer = queue.consume(**binding.options, wait_for_queue=queue_tasks.is_missing)
+            queue_tasks.consumer = self._client_of(binding).queue(binding.queue).consume(**binding.options)
             queue_tasks.consumer.serve(binding.work, is_shared=queue_tasks.limit.has_limit)
             self._consumers.add(queue_tasks.consumer)
             if declared is not None:
@@ -694,14 +687,14 @@ class WorkerRun:
         if queue_tasks.declared is not None and not await queue_tasks.declared.admits(consumer, queue_number):
             return False
         if queue_number not in queue_tasks.checked_numbers:
-            await self._check_settings(binding, queue_tasks, consumer, queue_number)
+            await self._check_settings(binding, queue_tasks, queue_number)
         return True
 
     async def _check_settings(
-        self, binding: QueueBinding, queue_tasks: _QueueTasks, consumer: Consumer, queue_number: tuple[object, str]
+        self, binding: QueueBinding, queue_tasks: _QueueTasks, queue_number: tuple[object, str]
     ) -> None:
-        """Set the queue up again if it was missing, or if it has lost a setting that its handlers need, as after it
-        was deleted and recreated.
+        """Set the queue up again if it has lost a setting that its handlers need, as after it was deleted and
+        recreated.
 
         Called when a message id has a `queue_number` that this worker has not seen. A recreated queue gets a new
         number.
@@ -712,12 +705,7 @@ class WorkerRun:
                 await self._set_up_queue(binding)
 
         async with queue_tasks.checking:
-            prefetcher = prefetcher_of(consumer)
-            if prefetcher.wait_for_queue:
-                prefetcher.wait_for_queue = queue_tasks.is_missing = False
-                _log.info("the queue %s exists", binding.queue)
-                await self._unless_stopping(self._set_up_queue(binding))
-            elif queue_number not in queue_tasks.checked_numbers and (settings := self._settings.get(binding.key)):
+            if queue_number not in queue_tasks.checked_numbers and (settings := self._settings.get(binding.key)):
                 await self._unless_stopping(restore(settings))
             if queue_number not in queue_tasks.checked_numbers:
                 await self._unless_stopping(self._read_settings_for_deliveries(binding))
@@ -734,6 +722,21 @@ class WorkerRun:
                 settings = await internals.queue_details(self._client_of(binding), binding.queue)
             for handler in binding.handlers:
                 handler.settings.latest = settings
+
+    async def _wait_for_queue(self, binding: QueueBinding) -> None:
+        """Poll until the queue exists. The worker does not create it, since it may have been deleted on purpose."""
+        _log.info("waiting for the queue %s, which does not exist: its first message creates it", binding.queue)
+        exists = False
+        while not exists:
+            await asyncio.sleep(MISSING_QUEUE_POLL_SECONDS)
+            try:
+                exists = await _stats(self._client_of(binding), binding.queue) is not None
+            except (Unavailable, Refused) as error:
+                if not isinstance(error, Unavailable) and not is_foreign(error):
+                    raise
+                _repeated_log.warning(f"cannot look for the queue {binding.queue}, retrying: {error}")
+        _log.info("the queue %s exists", binding.queue)
+        await self._set_up_queue(binding)
 
 
 async def _leaves_to_others(handler: Handler, delivery: Delivery, context: HandlerContext) -> bool:
