@@ -31,6 +31,18 @@ worker = Worker()
 
 @worker.handler("mail", circuit_breaker_seconds=60)
 def mail(number: int) -> None: ...
+
+@worker.handler("sms", retries=20)
+def sms(number: int) -> None: ...
+"""
+BROKEN_TASKS = """
+from raftq import Worker
+
+worker = Worker()
+
+@worker.handler("sms", retries=20)
+def sms(number: int) -> None:
+    raise OSError("only this worker fails")
 """
 DASHBOARD = ROOT / "deploy" / "grafana" / "raftq.json"
 VARIABLES = {"cluster": "", "queues_job": "raftq-queues", "queue": ".+", "__rate_interval": "5s"}
@@ -47,8 +59,8 @@ def start(stack, folder, *command, **variables):
     stack.callback(process.terminate)
 
 
-def start_prometheus(stack, folder, port, nodes, worker):
-    jobs = [("raftq", "/metrics", nodes), ("raftq-queues", "/metrics/detailed", nodes), ("app", "/metrics", [worker])]
+def start_prometheus(stack, folder, port, nodes, workers):
+    jobs = [("raftq", "/metrics", nodes), ("raftq-queues", "/metrics/detailed", nodes), ("app", "/metrics", workers)]
     scrapes = [{"job_name": job, "metrics_path": path, "static_configs": [{"targets": to}]} for job, path, to in jobs]
     (folder / "prometheus.yml").write_text(json.dumps({"global": {"scrape_interval": "1s"}, "scrape_configs": scrapes}))
     flags = ["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", f"--web.listen-address=127.0.0.1:{port}"]
@@ -80,6 +92,7 @@ def wait_for_panels(port, client, cluster, expected):
     deadline = time.monotonic() + 120
     while pending:
         client.queue("mail").enqueue(1)
+        client.queue("sms").enqueue(1)
         shown = {title: query(port, target["expr"], target["legendFormat"]) for title, target in pending.items()}
         assert time.monotonic() < deadline, shown
         if "Leader" in pending:  # until Prometheus knows the leader, the panels may show the time before the change
@@ -97,6 +110,7 @@ def test_each_panel_has_data_before_and_after_a_change_of_leader(tmp_path):
     if shutil.which("prometheus") is None:
         skip_or_fail("prometheus is not installed")
     (tmp_path / "tasks.py").write_text(TASKS)
+    (tmp_path / "broken.py").write_text(BROKEN_TASKS)
     with closing(sqlite3.connect(tmp_path / "shop.db")) as database:
         database.executescript(";".join(outbox.statements("sqlite")))
     with ExitStack() as stack:
@@ -104,14 +118,15 @@ def test_each_panel_has_data_before_and_after_a_change_of_leader(tmp_path):
         cluster.start_all()
         cluster.wait_ready()
         urls = [cluster.url(node.id) for node in cluster.nodes]
-        port, worker_port = free_port(), free_port()
-        flags = [f"--health-port={worker_port}", "--outbox=sqlite:///shop.db", "--processes=1"]
-        start(
-            stack, tmp_path, sys.executable, "-m", "raftq", "worker", "tasks:worker", *flags, RAFTQ_URL=",".join(urls)
-        )
-        start_prometheus(
-            stack, tmp_path, port, [url.removeprefix("http://") for url in urls], f"127.0.0.1:{worker_port}"
-        )
+        workers = []
+        for arguments in ["tasks:worker", "--outbox=sqlite:///shop.db", "--processes=1"], ["broken:worker"]:
+            health_port = free_port()
+            command = [sys.executable, "-m", "raftq", "worker", *arguments, f"--health-port={health_port}"]
+            start(stack, tmp_path, *command, RAFTQ_URL=",".join(urls))
+            workers.append(f"127.0.0.1:{health_port}")
+
+        port = free_port()
+        start_prometheus(stack, tmp_path, port, [url.removeprefix("http://") for url in urls], workers)
         client = stack.enter_context(Client(urls))
         for name in ["idle"] * 8 + ["celeryev"]:
             client.queue(name).enqueue(1)
