@@ -256,10 +256,12 @@ class Handler:
         if self._queue.size and {"returns", "named", "stops"} <= world.features:
             end = next((at + 1 for at, error in enumerate(errors) if isinstance(error, PauseQueue)), None)
             jobs, errors = jobs[:end], errors[:end]
-        has_failed = any(error and not isinstance(error, RetryLater | PauseQueue) for error in errors)
+        returns_errors = self._queue.size and "returns" in world.features
+        reported = errors if returns_errors else [next(filter(None, errors), None)]
+        has_failed = any(error and not isinstance(error, RetryLater | PauseQueue) for error in reported)
         if has_failed and not current_child.get():
             self._process.garbage.failed_job = jobs[0][0]
-        if any(errors) and not (self._queue.size and "returns" in world.features):
+        if any(errors) and not returns_errors:
             if len(jobs) == 1:
                 safety.verdicts[deliveries[0].receipt] = "failed"
             error = next(filter(None, errors))

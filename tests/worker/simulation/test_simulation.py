@@ -279,7 +279,7 @@ PLANTED_BUGS = {
     ),
     "prefetched messages overtake a released one": (
         "start-order",
-        "19 20 --features gaps,two-queues,total,prefetch",
+        "6 7 --features gaps,two-queues,total,prefetch",
         "client.consuming.consumer.Prefetcher.release_unstarted = lambda _, delivery: delivery.release()",
     ),
     "a fixed prefetch is released and refilled": (
