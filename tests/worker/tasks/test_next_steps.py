@@ -284,3 +284,52 @@ async def test_bytes_never_reach_a_step_as_base64_where_it_declares_text(client,
     [letter] = [each async for each in client.find("raftq.tasks.dead")]
     assert "would turn into each other as base64" in letter.dead_letter.reason
     assert chain.got == []
+
+
+class ModelWithBytes(pydantic.BaseModel):
+    name: bytes
+
+
+class ModelWithBase64(pydantic.BaseModel):
+    name: pydantic.Base64Bytes
+
+
+@dataclass
+class RecordWithBytes:
+    name: bytes
+
+
+@pytest.mark.parametrize(
+    ("value", "kind"),
+    [
+        (ModelWithBytes(name=b"adam"), ModelWithBytes),
+        (RecordWithBytes(b"adam"), RecordWithBytes),
+        ({"name": b"adam"}, RecordWithBytes),
+        ({"name": b"adam"}, ModelWithBase64),
+        (ModelWithBase64(name=b"YWRhbQ=="), RecordWithBytes),
+        ({"name": "adam"}, ModelWithBytes),
+    ],
+)
+def test_bytes_reach_a_step_whose_class_reads_them_as_they_were_written(value, kind):
+    [got] = Chain(value, kind).run()
+    assert got.name == b"adam"
+
+
+@pytest.mark.parametrize(
+    ("value", "kind"),
+    [
+        ({"name": b"adam"}, ModelWithBytes),
+        ([RecordWithBytes(b"adam")], list[ModelWithBytes]),
+        (ModelWithBytes(name=b"adam"), RecordWithBytes),
+        (ModelWithBytes(name=b"adam"), dict[str, bytes]),
+    ],
+)
+@with_memory_node
+async def test_a_step_never_gets_other_bytes_because_only_one_side_is_a_model(client, value, kind):
+    chain = Chain(value, kind, worker=Worker(client))
+    await chain.give.using(then=chain.steps).aenqueue()
+    await drain(chain.worker)
+
+    [letter] = [each async for each in client.find("raftq.tasks.dead")]
+    assert "would reach the next step as other bytes" in letter.dead_letter.reason
+    assert chain.got == []

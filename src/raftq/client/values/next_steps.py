@@ -4,6 +4,7 @@ A step may declare another type than the result has, and convert it. Where it de
 or the result is refused.
 """
 
+from base64 import b64encode
 from typing import Any
 
 import msgspec
@@ -13,14 +14,21 @@ from raftq.client.values.changes import changes
 from raftq.client.values.guards import OnlyRefusals, ValueWouldChange
 from raftq.client.values.hand_over import HandedOver
 from raftq.client.values.losses import LOSSES, LOST_ZONE, first_difference, loses_zone
+from raftq.client.values.records import objects_in
 from raftq.client.values.value_type import NextSteps, ValueType
 from raftq.client.values.writing import to_json
+
+_OTHER_BYTES = (
+    "Bytes would reach the next step as other bytes, since a pydantic model has them as UTF-8 text in JSON, and all "
+    "other types as base64: return the class that the step declares"
+)
 
 
 def refuse_changes(result: HandedOver, steps: NextSteps) -> None:
     """Raises ValueWouldChange, and nothing else."""
     for parameter in steps.parameters:
-        if parameter.has_classes_of_program or parameter.has_times:
+        may_recode_bytes = parameter.has_bytes and result.may_have_models
+        if parameter.has_classes_of_program or parameter.has_times or may_recode_bytes:
             with OnlyRefusals():  # a step that the result does not fit waits for another release
                 _refuse_change(result, parameter)
 
@@ -33,6 +41,10 @@ def _refuse_change(result: HandedOver, parameter: ValueType) -> None:
     if parameter.has_times and loses_zone(result.value, received):
         raise ValueWouldChange(LOST_ZONE)
 
+    has_model = result.may_have_models or parameter.has_models
+    if parameter.has_bytes and has_model and _has_recoded_bytes(result.value, received):
+        raise ValueWouldChange(_OTHER_BYTES)
+
     if not parameter.has_classes_of_program or parameter.is_unchanged(result.value, received):
         return
     kind = parameter.kind
@@ -41,6 +53,17 @@ def _refuse_change(result: HandedOver, parameter: ValueType) -> None:
             f"`{path}` would reach the next step with another value or class. {LOSSES}, and give similar classes a "
             "tag field, such as `kind: Literal[...]`"
         )
+
+
+def _has_recoded_bytes(sent: Any, received: Any) -> bool:
+    """Return whether bytes have arrived in base64, or have been decoded as if they were base64."""
+    originals = _bytes_in(sent)
+    new = _bytes_in(received) - originals
+    return any(b64encode(each) in originals for each in new) or any(b64encode(each) in new for each in originals)
+
+
+def _bytes_in(value: Any) -> set[bytes]:
+    return {bytes(each) for each in objects_in(value) if isinstance(each, bytes | bytearray)}
 
 
 def _first_subclass(declared: Any, sent: Any, received: Any) -> str | None:

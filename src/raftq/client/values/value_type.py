@@ -63,6 +63,10 @@ class ValueType:
         return type_facts.declares_time(self.kind)
 
     @cached_property
+    def has_bytes(self) -> bool:
+        return type_facts.has_part(self.kind, lambda part: part is bytes or part is bytearray)
+
+    @cached_property
     def similar_classes(self) -> SimilarClasses:
         return SimilarClasses(self.kind)
 
