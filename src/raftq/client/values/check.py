@@ -167,9 +167,7 @@ def refuse_base64(value: Any, text: bytes, declared: ValueType, receiver: Receiv
 
     with OnlyRefusals():
         if declared.takes_text_for_bytes(value) or (declared.declares_text and _has_bytes(value, text, declared)):
-            received = declared.read(msgspec.json.decode(text))
-            if not declared.is_unchanged(value, received):
-                _check_text(declared.kind, value, received)
+            _check_text(declared.kind, value, declared.read(msgspec.json.decode(text)))
 
 
 def _has_bytes(value: Any, text: bytes, declared: ValueType) -> bool:
