@@ -307,6 +307,7 @@ class RecordWithBytes:
         ({"name": b"adam"}, RecordWithBytes),
         ({"name": b"adam"}, ModelWithBase64),
         (ModelWithBase64(name=b"YWRhbQ=="), RecordWithBytes),
+        (ModelWithBytes(name=b"YWRhbQ=="), ModelWithBase64),
         ({"name": "adam"}, ModelWithBytes),
     ],
 )

@@ -20,7 +20,7 @@ from raftq.client.values.writing import to_json
 
 _OTHER_BYTES = (
     "Bytes would reach the next step as other bytes, since a pydantic model has them as UTF-8 text in JSON, and all "
-    "other types as base64: return the class that the step declares"
+    "other types as base64: return the class that the step declares, with `Base64Bytes` for binary data in a model"
 )
 
 
@@ -41,11 +41,14 @@ def _refuse_change(result: HandedOver, parameter: ValueType) -> None:
     if parameter.has_times and loses_zone(result.value, received):
         raise ValueWouldChange(LOST_ZONE)
 
+    if parameter.is_unchanged(result.value, received):
+        return
+
     has_model = result.may_have_models or parameter.has_models
-    if parameter.has_bytes and has_model and _has_recoded_bytes(result.value, received):
+    if parameter.has_bytes and has_model and _has_recoded_bytes(result.value, received, parameter):
         raise ValueWouldChange(_OTHER_BYTES)
 
-    if not parameter.has_classes_of_program or parameter.is_unchanged(result.value, received):
+    if not parameter.has_classes_of_program:
         return
     kind = parameter.kind
     if path := first_difference(kind, result.value, received) or _first_subclass(kind, result.value, received):
@@ -55,11 +58,15 @@ def _refuse_change(result: HandedOver, parameter: ValueType) -> None:
         )
 
 
-def _has_recoded_bytes(sent: Any, received: Any) -> bool:
-    """Return whether bytes have arrived in base64, or have been decoded as if they were base64."""
+def _has_recoded_bytes(sent: Any, received: Any, parameter: ValueType) -> bool:
+    """Return whether bytes have arrived in base64, or have been decoded as if they were base64.
+
+    A model decodes only where its author has asked for that.
+    """
     originals = _bytes_in(sent)
     new = _bytes_in(received) - originals
-    return any(b64encode(each) in originals for each in new) or any(b64encode(each) in new for each in originals)
+    is_decoded = not parameter.has_models and any(b64encode(each) in originals for each in new)
+    return is_decoded or any(b64encode(each) in new for each in originals)
 
 
 def _bytes_in(value: Any) -> set[bytes]:
