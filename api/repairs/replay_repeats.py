@@ -43,7 +43,7 @@ REPEATS: Final = {Verdict.RETURNED: "repeated", Verdict.HAS_DEAD_LETTER: "dead_l
 
 
 class PurgeHistory(NamedTuple):
-    """What the archive knows about the copies that purges and deletions have made a queue forget."""
+    """The archived records of copies whose identities a queue has lost in a purge or a deletion."""
 
     #: None if no purge has removed the record of a copy.
     removed: tuple[PurgedCopies, PurgedMessages] | None
