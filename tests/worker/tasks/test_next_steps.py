@@ -214,7 +214,7 @@ def test_an_error_callback_is_no_reader_of_the_result():
 
 def test_the_check_runs_no_lazy_import_of_a_step(monkeypatch):
     monkeypatch.setattr(signature, "has_pending_import", lambda _: True)
-    assert signature.TaskSignature("take", lambda value: None, {}).type_for_result() is None
+    assert signature.TaskSignature("take", lambda value: None, {}).type_for_result("value") is None
 
 
 def test_the_readers_are_named_only_if_there_are_any_and_there_is_room():
@@ -222,7 +222,7 @@ def test_the_readers_are_named_only_if_there_are_any_and_there_is_room():
     full = {f"a{number}": 1 for number in range(62)}
     named = chain.give.using(then=chain.steps).message().attributes
 
-    assert named[READERS] == "raftq.tasks/take0"
+    assert named[READERS] == "raftq.tasks/take0/value"
     assert READERS not in chain.give.using(then=chain.steps, attributes=full).message().attributes
     assert READERS not in chain.give.using(then=chain.give.message(), attributes=named).message().attributes
 
@@ -319,3 +319,51 @@ async def test_a_step_never_gets_other_bytes_because_only_one_side_is_a_model(cl
     [letter] = [each async for each in client.find("raftq.tasks.dead")]
     assert "would reach the next step as other bytes" in letter.dead_letter.reason
     assert chain.got == []
+
+
+def run_in_next_release(value, old_take, new_take):
+    """A chain is enqueued with one version of its next step, and runs with another."""
+    old = Chain(value)
+    new = Chain(value)
+    new.worker.task(name="take")(new_take)
+
+    with Recorder() as recorder:
+        old.give.using(then=old.worker.task(name="take")(old_take).with_result()).enqueue()
+        recorder.work(new.worker, follow_failures=True)
+
+
+def test_bytes_reach_their_parameter_after_a_release_has_put_a_text_before_it():
+    got = []
+
+    def old_take(data: bytes):
+        pass
+
+    def new_take(label: str = "", data: bytes = b""):
+        got.append(data)
+
+    run_in_next_release(b"ada", old_take, new_take)
+    assert got == [b"ada"]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "expected"),
+    [(Approved | Declined, Declined, [Declined(order=7)]), (Declined, Approved | Declined, [])],
+)
+def test_a_result_is_checked_with_the_parameter_that_gets_it_after_a_release_has_moved_it(first, second, expected):
+    got = []
+
+    def old_take(decision: Declined):
+        pass
+
+    def new_take(earlier: first = None, decision: second = None):
+        got.append(decision)
+
+    run_in_next_release(Declined(order=7), old_take, new_take)
+    assert got == expected
+
+
+def test_a_parameter_that_a_release_has_removed_has_no_type():
+    def take(other: str) -> str:
+        return other
+
+    assert signature.TaskSignature("take", take, {}).type_for_result("value") is None

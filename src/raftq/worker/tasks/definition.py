@@ -21,6 +21,7 @@ from raftq.worker.tasks.handler import (
     RESULT_PARAMETER,
     RESULT_READERS,
     TaskHandler,
+    reader_name,
     step_name,
 )
 from raftq.worker.tasks.signature import Misfit, TaskSignature
@@ -176,6 +177,6 @@ def _with_readers(attributes: dict[str, Attribute], then: Any) -> dict[str, Attr
     if not readers or not all(RESULT_PARAMETER in reader.attributes for reader in readers):
         return attributes
 
-    names = {step_name(reader.queue, reader.attributes.get(KIND)) for reader in readers}
+    names = {reader_name(each.queue, each.attributes.get(KIND), each.attributes[RESULT_PARAMETER]) for each in readers}
     with_names = attributes | {RESULT_READERS: " ".join(sorted(names))}
     return with_names if within_attribute_limits(with_names) else attributes

@@ -29,7 +29,7 @@ RESULT_PARAMETER = "raftq_result_as"
 CONVERTED = "raftq_converted"
 #: The attribute of a call whose task has `result_seconds`. A release without that option then sends the result too.
 KEEPS_RESULT = "raftq_keeps_result"
-#: The attribute that lists the tasks which get the job's result, each as `step_name` writes it, separated by spaces.
+#: The attribute that lists the arguments which get the job's result, as `reader_name` writes them, separated by spaces.
 RESULT_READERS = "raftq_result_for"
 #: The attributes that describe one call, as opposed to those that the program has chosen.
 CALL_MARKS = (RESULT_PARAMETER, CONVERTED, KEEPS_RESULT, RESULT_READERS, EXTERNAL_ID)
@@ -38,6 +38,11 @@ CALL_MARKS = (RESULT_PARAMETER, CONVERTED, KEEPS_RESULT, RESULT_READERS, EXTERNA
 def step_name(queue: str, task: object) -> str:
     """The tasks of two queues may have the same name."""
     return f"{queue}/{task}"
+
+
+def reader_name(queue: str, task: object, argument: object) -> str:
+    """The argument is named, since a later release may have another first parameter."""
+    return f"{step_name(queue, task)}/{argument}"
 
 
 class _CallParameters(Parameters):
@@ -109,9 +114,10 @@ class TaskHandler(Handler):
 
     def _next_steps(self, delivery: Delivery, /) -> NextSteps | None:
         parameters = []
-        for name in str(delivery.attributes.get(RESULT_READERS, "")).split():
-            signature = self.known_tasks.get(name)
-            if signature is None or (parameter := signature.type_for_result()) is None:
+        for reader in str(delivery.attributes.get(RESULT_READERS, "")).split():
+            step, _, argument = reader.rpartition("/")
+            signature = self.known_tasks.get(step)
+            if signature is None or (parameter := signature.type_for_result(argument)) is None:
                 return None
             parameters.append(parameter)
 

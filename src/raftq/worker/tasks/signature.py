@@ -328,14 +328,19 @@ class TaskSignature:
             )
         return first
 
-    def type_for_result(self) -> ValueType | None:
-        """Return the type with which this task reads the result of another, or None if that needs a lazy import.
+    def type_for_result(self, key: str) -> ValueType | None:
+        """Return the type with which this task reads the result of another as the argument `key`.
 
-        The worker of that other task may not run this one, and lack its libraries.
+        Return None if it takes no such argument, or if the type needs a lazy import: the worker of that other task may
+        not run this one, and lack its libraries.
         """
+        parameter = self._parameter_for(key)
+        if parameter is None:
+            return None
+
         with suppress(Exception):  # an error would repeat the other task's finished job
             if not (self._had_pending_import and has_pending_import(self._function)):
-                return self._type_of(self.result_parameter(), is_plain=True)
+                return self._type_of(parameter, is_plain=True)
         return None
 
     @property
