@@ -271,6 +271,21 @@ def test_bytes_reach_a_step_that_declares_bytes_or_takes_plain_json(value, kind,
     assert Chain(value, kind).run() == [expected]
 
 
+@pytest.mark.parametrize(
+    ("value", "kind"),
+    [(b"ada", str), (b"ada", str | None), ([b"ada"], list[str]), ({b"name": b"ada"}, dict[str, str])],
+)
+@with_memory_node
+async def test_bytes_never_reach_a_step_as_base64_where_it_declares_text(client, value, kind):
+    chain = Chain(value, kind, worker=Worker(client))
+    await chain.give.using(then=chain.steps).aenqueue()
+    await drain(chain.worker)
+
+    [letter] = [each async for each in client.find("raftq.tasks.dead")]
+    assert "would turn into each other as base64" in letter.dead_letter.reason
+    assert chain.got == []
+
+
 class ModelWithBytes(pydantic.BaseModel):
     name: bytes
 
