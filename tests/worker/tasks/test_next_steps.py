@@ -299,6 +299,12 @@ class RecordWithBytes:
     name: bytes
 
 
+@dataclass
+class RecordWithBytesAndModel:
+    name: bytes
+    address: Address | None = None
+
+
 @pytest.mark.parametrize(
     ("value", "kind"),
     [
@@ -307,7 +313,7 @@ class RecordWithBytes:
         ({"name": b"adam"}, RecordWithBytes),
         ({"name": b"adam"}, ModelWithBase64),
         (ModelWithBase64(name=b"YWRhbQ=="), RecordWithBytes),
-        (ModelWithBytes(name=b"YWRhbQ=="), ModelWithBase64),
+        ({"name": "YWRhbQ=="}, ModelWithBase64),
         ({"name": "adam"}, ModelWithBytes),
     ],
 )
@@ -323,6 +329,8 @@ def test_bytes_reach_a_step_whose_class_reads_them_as_they_were_written(value, k
         ([RecordWithBytes(b"adam")], list[ModelWithBytes]),
         (ModelWithBytes(name=b"adam"), RecordWithBytes),
         (ModelWithBytes(name=b"adam"), dict[str, bytes]),
+        (ModelWithBytes(name=b"adam"), RecordWithBytesAndModel),
+        (ModelWithBytes(name=b"adam"), ModelWithBase64),
     ],
 )
 @with_memory_node

@@ -45,7 +45,7 @@ def _refuse_change(result: HandedOver, parameter: ValueType) -> None:
         return
 
     has_model = result.may_have_models or parameter.has_models
-    if parameter.has_bytes and has_model and _has_recoded_bytes(result.value, received, parameter):
+    if parameter.has_bytes and has_model and _has_recoded_bytes(result.value, received):
         raise ValueWouldChange(_OTHER_BYTES)
 
     if not parameter.has_classes_of_program:
@@ -58,14 +58,11 @@ def _refuse_change(result: HandedOver, parameter: ValueType) -> None:
         )
 
 
-def _has_recoded_bytes(sent: Any, received: Any, parameter: ValueType) -> bool:
-    """Return whether bytes have arrived in base64, or have been decoded as if they were base64.
-
-    A model decodes only where its author has asked for that.
-    """
+def _has_recoded_bytes(sent: Any, received: Any) -> bool:
+    """Return whether bytes have arrived in base64, or have been decoded as if they were base64."""
     originals = _bytes_in(sent)
     new = _bytes_in(received) - originals
-    is_decoded = not parameter.has_models and any(b64encode(each) in originals for each in new)
+    is_decoded = any(b64encode(each) in originals for each in new)
     return is_decoded or any(b64encode(each) in new for each in originals)
 
 
