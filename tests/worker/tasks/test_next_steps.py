@@ -273,7 +273,13 @@ def test_bytes_reach_a_step_that_declares_bytes_or_takes_plain_json(value, kind,
 
 @pytest.mark.parametrize(
     ("value", "kind"),
-    [(b"ada", str), (b"ada", str | None), ([b"ada"], list[str]), ({b"name": b"ada"}, dict[str, str])],
+    [
+        (b"ada", str),
+        (b"ada", str | None),
+        ([b"ada"], list[str]),
+        ({b"name": b"ada"}, dict[str, str]),
+        ({"order": 7, "language": b"en"}, Order),
+    ],
 )
 @with_memory_node
 async def test_bytes_never_reach_a_step_as_base64_where_it_declares_text(client, value, kind):

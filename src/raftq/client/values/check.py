@@ -81,11 +81,11 @@ def for_next_steps(name: str, result: HandedOver, steps: NextSteps | None, bytes
         advice.warn_of_unloaded_columns(name, result.value)
 
     if steps is not None and len(result.text) <= bytes_max:
-        refuse_changes(result, steps)
         for parameter in steps.parameters:
             if not parameter.takes_text_for_bytes(result.value):  # a job may pass on base64 that it has received
                 refuse_base64(result.value, result.text, parameter, "next step")
 
+        refuse_changes(result, steps)
         if (sparse := without_unset_fields(result, steps)) is not None:
             return sparse
 
