@@ -1,10 +1,13 @@
 """A result is read with the types of the tasks that get it, before it is stored."""
 
 import asyncio
+import hashlib
+import zlib
+from base64 import b64decode, b64encode
 from dataclasses import dataclass
 from datetime import UTC, date, time
 from decimal import Decimal
-from typing import Any
+from typing import Annotated, Any
 from zoneinfo import ZoneInfo
 
 import pydantic
@@ -62,13 +65,14 @@ class Order:
 class Chain:
     """A task that returns `value`, and a next step for each of the types."""
 
-    def __init__(self, value, *types, worker=None, **options):
+    def __init__(self, value, *types, returns=Any, worker=None, **options):
         self.worker = worker or Worker()
         self.got = []
 
         async def give():
             return value
 
+        give.__annotations__["return"] = returns
         self.give = self.worker.task(name="give", **options)(give)
         self.steps = [self.step(kind, f"take{number}").with_result() for number, kind in enumerate(types)]
 
@@ -300,6 +304,14 @@ class ModelWithBase64(pydantic.BaseModel):
     name: pydantic.Base64Bytes
 
 
+class BinaryModel(pydantic.BaseModel, ser_json_bytes="base64", val_json_bytes="base64"):
+    name: bytes
+
+
+class HexModel(pydantic.BaseModel, ser_json_bytes="hex", val_json_bytes="hex"):
+    name: bytes
+
+
 @dataclass
 class RecordWithBytes:
     name: bytes
@@ -321,6 +333,8 @@ class RecordWithBytesAndModel:
         (ModelWithBase64(name=b"YWRhbQ=="), RecordWithBytes),
         ({"name": "YWRhbQ=="}, ModelWithBase64),
         ({"name": "adam"}, ModelWithBytes),
+        ({"name": b"adam"}, BinaryModel),
+        (HexModel(name=b"adam"), HexModel),
     ],
 )
 def test_bytes_reach_a_step_whose_class_reads_them_as_they_were_written(value, kind):
@@ -337,6 +351,10 @@ def test_bytes_reach_a_step_whose_class_reads_them_as_they_were_written(value, k
         (ModelWithBytes(name=b"adam"), dict[str, bytes]),
         (ModelWithBytes(name=b"adam"), RecordWithBytesAndModel),
         (ModelWithBytes(name=b"adam"), ModelWithBase64),
+        (ModelWithBytes(name=b"hello, you"), ModelWithBase64),
+        (ModelWithBytes(name=b"abc"), BinaryModel),
+        (BinaryModel(name=b"\xfb\xff\xfe"), ModelWithBytes),
+        (HexModel(name=b"adam"), RecordWithBytes),
     ],
 )
 @with_memory_node
@@ -348,6 +366,51 @@ async def test_a_step_never_gets_other_bytes_because_only_one_side_is_a_model(cl
     [letter] = [each async for each in client.find("raftq.tasks.dead")]
     assert "would reach the next step as other bytes" in letter.dead_letter.reason
     assert chain.got == []
+
+
+HOLDERS = {
+    dict[str, bytes]: lambda data: {"name": data},
+    RecordWithBytes: RecordWithBytes,
+    ModelWithBytes: lambda data: ModelWithBytes(name=data),
+    ModelWithBase64: lambda data: ModelWithBase64(name=b64encode(data)),
+    BinaryModel: lambda data: BinaryModel(name=data),
+    HexModel: lambda data: HexModel(name=data),
+}
+
+
+@settings(max_examples=150, deadline=None)
+@given(
+    data=st.binary(max_size=12) | st.text("ad +/-_,", max_size=12).map(str.encode),
+    returned=st.sampled_from(list(HOLDERS)),
+    taken=st.sampled_from(list(HOLDERS)),
+)
+def test_a_step_gets_the_bytes_of_the_result_or_does_not_run(data, returned, taken):
+    got = Chain(HOLDERS[returned](data), taken, returns=returned).run()
+    assert got in ([HOLDERS[taken](data)], [])
+    assert got or returned != taken or returned is ModelWithBytes
+
+
+class Upload(pydantic.BaseModel):
+    body: bytes
+    content_md5: bytes
+
+
+class CheckedUpload(Upload):
+    digest: bytes = b""
+
+    def model_post_init(self, _context):
+        self.digest = hashlib.md5(self.body).digest()
+
+
+def test_a_step_may_compute_bytes_whose_base64_the_result_has():
+    digest = hashlib.md5(b"hello").digest()
+    [got] = Chain(Upload(body=b"hello", content_md5=b64encode(digest)), CheckedUpload).run()
+    assert (got.body, got.digest) == (b"hello", digest)
+
+
+@pytest.mark.parametrize(("value", "convert"), [(zlib.compress(b"ada"), zlib.decompress), (b"YWRh", b64decode)])
+def test_a_validator_outside_a_model_may_convert_the_bytes_of_a_result(value, convert):
+    assert Chain(value, Annotated[bytes, pydantic.AfterValidator(convert)], returns=bytes).run() == [b"ada"]
 
 
 def run_in_next_release(value, old_take, new_take):

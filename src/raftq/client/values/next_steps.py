@@ -4,7 +4,6 @@ A step may declare another type than the result has, and convert it. Where it de
 or the result is refused.
 """
 
-from base64 import b64encode
 from typing import Any
 
 import msgspec
@@ -14,13 +13,13 @@ from raftq.client.values.changes import changes
 from raftq.client.values.guards import OnlyRefusals, ValueWouldChange
 from raftq.client.values.hand_over import HandedOver
 from raftq.client.values.losses import LOSSES, LOST_ZONE, first_difference, loses_zone
-from raftq.client.values.records import objects_in
+from raftq.client.values.records import objects_in, records_in
 from raftq.client.values.value_type import NextSteps, ValueType
 from raftq.client.values.writing import to_json
 
 _OTHER_BYTES = (
-    "Bytes would reach the next step as other bytes, since a pydantic model has them as UTF-8 text in JSON, and all "
-    "other types as base64: return the class that the step declares, with `Base64Bytes` for binary data in a model"
+    "Bytes would reach the next step as other bytes, since a pydantic model has its own way to write and read them: "
+    "return the class that the step declares"
 )
 
 
@@ -44,8 +43,7 @@ def _refuse_change(result: HandedOver, parameter: ValueType) -> None:
     if parameter.is_unchanged(result.value, received):
         return
 
-    has_model = result.may_have_models or parameter.has_models
-    if parameter.has_bytes and has_model and _has_recoded_bytes(result.value, received):
+    if parameter.has_bytes and _has_other_bytes(result, received):
         raise ValueWouldChange(_OTHER_BYTES)
 
     if not parameter.has_classes_of_program:
@@ -58,16 +56,19 @@ def _refuse_change(result: HandedOver, parameter: ValueType) -> None:
         )
 
 
-def _has_recoded_bytes(sent: Any, received: Any) -> bool:
-    """Return whether bytes have arrived in base64, or have been decoded as if they were base64."""
-    originals = _bytes_in(sent)
-    new = _bytes_in(received) - originals
-    is_decoded = any(b64encode(each) in originals for each in new)
-    return is_decoded or any(b64encode(each) in new for each in originals)
+def _has_other_bytes(result: HandedOver, received: Any) -> bool:
+    """Return whether bytes have changed on their way into or out of a pydantic model.
+
+    Some must be missing, and others new, since a step may also read bytes as text, or compute further ones.
+    """
+    before, after = _bytes_in(result.value), _bytes_in(received)
+    if not (before - after and after - before):
+        return False
+    return result.may_have_models or any(hasattr(type(record), "model_dump") for record in records_in(received))
 
 
 def _bytes_in(value: Any) -> set[bytes]:
-    return {bytes(each) for each in objects_in(value) if isinstance(each, bytes | bytearray)}
+    return {bytes(each) for each in objects_in(value) if isinstance(each, bytes | bytearray | memoryview)}
 
 
 def _first_subclass(declared: Any, sent: Any, received: Any) -> str | None:
