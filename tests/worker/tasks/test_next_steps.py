@@ -413,6 +413,62 @@ def test_a_validator_outside_a_model_may_convert_the_bytes_of_a_result(value, co
     assert Chain(value, Annotated[bytes, pydantic.AfterValidator(convert)], returns=bytes).run() == [b"ada"]
 
 
+@dataclass
+class RecordWithText:
+    name: str
+
+
+@dataclass
+class SaltedRecord:
+    name: bytes
+    salt: bytes = b""
+
+
+@dataclass
+class Attachment:
+    title: str
+    data: bytes
+
+
+@pytest.mark.parametrize(
+    ("value", "returns", "kind", "expected"),
+    [
+        ("YWRh", Any, bytes, b"ada"),
+        ({"name": "YWRh"}, dict[str, Any], RecordWithBytes, RecordWithBytes(b"ada")),
+        ("YWRh", str, pydantic.Base64Bytes, b"ada"),
+        (RecordWithText("ada"), RecordWithText, ModelWithBytes, ModelWithBytes(name=b"ada")),
+        ("", str, bytes, b""),
+        ({"name": b"ada"}, dict[str, bytes], SaltedRecord, SaltedRecord(b"ada")),
+        ({"name": bytearray(b"ada")}, dict[str, bytearray], RecordWithBytes, RecordWithBytes(b"ada")),
+        ({"name": memoryview(b"ada")}, dict[str, memoryview], RecordWithBytes, RecordWithBytes(b"ada")),
+        (Attachment("done", b"ada"), Attachment, Attachment | None, Attachment("done", b"ada")),
+    ],
+)
+def test_a_step_gets_bytes_from_untyped_base64_and_from_text_that_it_reads_on_purpose(value, returns, kind, expected):
+    assert Chain(value, kind, returns=returns).run() == [expected]
+
+
+@pytest.mark.parametrize(
+    ("value", "returns", "kind"),
+    [
+        ("done", str, bytes),
+        (hashlib.md5(b"ada").hexdigest(), str | None, bytes | None),
+        (["done"], list[str], list[bytearray]),
+        (RecordWithText("done"), RecordWithText, RecordWithBytes),
+        ({"name": "done"}, dict[str, str], SaltedRecord),
+    ],
+)
+@with_memory_node
+async def test_declared_text_is_never_decoded_as_base64_for_a_step_that_takes_bytes(client, value, returns, kind):
+    chain = Chain(value, kind, returns=returns, worker=Worker(client))
+    await chain.give.using(then=chain.steps).aenqueue()
+    await drain(chain.worker)
+
+    [letter] = [each async for each in client.find("raftq.tasks.dead")]
+    assert "would turn into each other as base64" in letter.dead_letter.reason
+    assert chain.got == []
+
+
 def run_in_next_release(value, old_take, new_take):
     """A chain is enqueued with one version of its next step, and runs with another."""
     old = Chain(value)

@@ -23,7 +23,7 @@ from raftq.client.values.losses import (
     lacks_bytes,
     reset_attrs_field,
 )
-from raftq.client.values.next_steps import refuse_changes, without_unset_fields
+from raftq.client.values.next_steps import refuse_changes, refuse_decoded_text, without_unset_fields
 from raftq.client.values.reading import reader
 from raftq.client.values.records import DICTS, objects_in, records_in
 from raftq.client.values.value_type import NextSteps, ValueType, own_type
@@ -72,7 +72,9 @@ def check_result(name: str, result: HandedOver, declared: ValueType | None, rece
         advice.warn_of_unloaded_columns(name, result.value)
 
 
-def for_next_steps(name: str, result: HandedOver, steps: NextSteps | None, bytes_max: int) -> HandedOver:
+def for_next_steps(
+    name: str, result: HandedOver, declared: ValueType | None, steps: NextSteps | None, bytes_max: int
+) -> HandedOver:
     """Return a checked result as its next steps get it. Raises ValueWouldChange, and nothing else.
 
     steps: None unless the worker declares them all.
@@ -85,6 +87,7 @@ def for_next_steps(name: str, result: HandedOver, steps: NextSteps | None, bytes
             if not parameter.takes_text_for_bytes(result.value):  # a job may pass on base64 that it has received
                 refuse_base64(result.value, result.text, parameter, "next step")
 
+        refuse_decoded_text(result, declared, steps)
         refuse_changes(result, steps)
         if (sparse := without_unset_fields(result, steps)) is not None:
             return sparse

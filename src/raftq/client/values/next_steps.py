@@ -12,11 +12,12 @@ from raftq.client.values import columns, type_facts
 from raftq.client.values.changes import changes
 from raftq.client.values.guards import OnlyRefusals, ValueWouldChange
 from raftq.client.values.hand_over import HandedOver
-from raftq.client.values.losses import LOSSES, LOST_ZONE, first_difference, loses_zone
+from raftq.client.values.losses import BASE64, LOSSES, LOST_ZONE, first_difference, loses_zone
 from raftq.client.values.records import objects_in, records_in
 from raftq.client.values.value_type import NextSteps, ValueType
-from raftq.client.values.writing import to_json
+from raftq.client.values.writing import encode_text_too, to_json
 
+_BINARY = (bytes, bytearray, memoryview)
 _OTHER_BYTES = (
     "Bytes would reach the next step as other bytes, since a pydantic model has its own way to write and read them: "
     "return the class that the step declares"
@@ -56,6 +57,34 @@ def _refuse_change(result: HandedOver, parameter: ValueType) -> None:
         )
 
 
+def refuse_decoded_text(result: HandedOver, declared: ValueType | None, steps: NextSteps) -> None:
+    """Raises ValueWouldChange, and nothing else, if a step would decode the text that a task declares as base64.
+
+    pydantic decodes text only where the program has asked for that.
+    """
+    if declared is None or not declared.has_only_real_text or result.may_have_models:
+        return
+
+    for parameter in steps.parameters:
+        if parameter.has_bytes and not parameter.has_models and parameter.kind != declared.kind:
+            with OnlyRefusals():
+                received = parameter.read(msgspec.json.decode(result.text))
+                if _has_text_as_bytes(_plain_with_bytes(result.value), _plain_with_bytes(received)):
+                    raise ValueWouldChange(BASE64)
+
+
+def _plain_with_bytes(value: Any) -> Any:
+    return msgspec.to_builtins(value, enc_hook=encode_text_too, builtin_types=_BINARY)
+
+
+def _has_text_as_bytes(sent: Any, received: Any) -> bool:
+    if isinstance(sent, dict) and isinstance(received, dict):
+        return any(_has_text_as_bytes(sent[key], received[key]) for key in sent.keys() & received.keys())
+    if isinstance(sent, list | tuple) and isinstance(received, list | tuple):
+        return any(map(_has_text_as_bytes, sent, received))
+    return isinstance(sent, str) and isinstance(received, _BINARY) and sent != ""
+
+
 def _has_other_bytes(result: HandedOver, received: Any) -> bool:
     """Return whether bytes have changed on their way into or out of a pydantic model.
 
@@ -68,7 +97,7 @@ def _has_other_bytes(result: HandedOver, received: Any) -> bool:
 
 
 def _bytes_in(value: Any) -> set[bytes]:
-    return {bytes(each) for each in objects_in(value) if isinstance(each, bytes | bytearray | memoryview)}
+    return {bytes(each) for each in objects_in(value) if isinstance(each, _BINARY)}
 
 
 def _first_subclass(declared: Any, sent: Any, received: Any) -> str | None:

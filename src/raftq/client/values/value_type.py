@@ -85,6 +85,11 @@ class ValueType:
         """Whether the value or a part of it, such as a key, may be declared as `str`."""
         return str in type_facts.parts(self.kind)
 
+    @cached_property
+    def has_only_real_text(self) -> bool:
+        """Whether the type has text, and no untyped part, in which a text might be the base64 of bytes."""
+        return self.declares_text and not type_facts.has_part(self.kind, type_facts.is_open)
+
     def takes_text_for_bytes(self, value: Any) -> bool:
         return isinstance(value, str) and bytes in self._classes
 

@@ -89,7 +89,7 @@ class ResultWriter:
                 refuse_base64(result, handed.text, self._annotated, receiver)
                 refuse_defaults(handed, self._annotated, receiver)
             if receiver == "next step":
-                handed = for_next_steps(self._name, handed, self._next_steps(delivery), bytes_max)
+                handed = for_next_steps(self._name, handed, declared, self._next_steps(delivery), bytes_max)
         return result if issubclass(type(result), str) else handed  # the codec looks for its prefix in a text
 
 
