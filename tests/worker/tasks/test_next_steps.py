@@ -283,6 +283,7 @@ def test_bytes_reach_a_step_that_declares_bytes_or_takes_plain_json(value, kind,
         ([b"ada"], list[str]),
         ({b"name": b"ada"}, dict[str, str]),
         ({"order": 7, "language": b"en"}, Order),
+        ({"city": b"Ulm"}, Address),
     ],
 )
 @with_memory_node
@@ -390,21 +391,31 @@ def test_a_step_gets_the_bytes_of_the_result_or_does_not_run(data, returned, tak
     assert got or returned != taken or returned is ModelWithBytes
 
 
+@with_memory_node
+async def test_the_refusal_of_binary_data_in_a_model_names_the_options_that_cure_it(client):
+    chain = Chain(ModelWithBytes(name=b"\x89PNG"), ModelWithBytes, worker=Worker(client))
+    await chain.give.using(then=chain.steps).aenqueue()
+    await drain(chain.worker)
+
+    [letter] = [each async for each in client.find("raftq.tasks.dead")]
+    assert 'set `ser_json_bytes="base64"` and `val_json_bytes="base64"`' in letter.dead_letter.reason
+
+
 class Upload(pydantic.BaseModel):
     body: bytes
-    content_md5: bytes
+    checksum: bytes
 
 
 class CheckedUpload(Upload):
     digest: bytes = b""
 
     def model_post_init(self, _context):
-        self.digest = hashlib.md5(self.body).digest()
+        self.digest = hashlib.sha256(self.body).digest()
 
 
 def test_a_step_may_compute_bytes_whose_base64_the_result_has():
-    digest = hashlib.md5(b"hello").digest()
-    [got] = Chain(Upload(body=b"hello", content_md5=b64encode(digest)), CheckedUpload).run()
+    digest = hashlib.sha256(b"hello").digest()
+    [got] = Chain(Upload(body=b"hello", checksum=b64encode(digest)), CheckedUpload).run()
     assert (got.body, got.digest) == (b"hello", digest)
 
 
@@ -452,7 +463,7 @@ def test_a_step_gets_bytes_from_untyped_base64_and_from_text_that_it_reads_on_pu
     ("value", "returns", "kind"),
     [
         ("done", str, bytes),
-        (hashlib.md5(b"ada").hexdigest(), str | None, bytes | None),
+        (hashlib.sha256(b"ada").hexdigest(), str | None, bytes | None),
         (["done"], list[str], list[bytearray]),
         (RecordWithText("done"), RecordWithText, RecordWithBytes),
         ({"name": "done"}, dict[str, str], SaltedRecord),

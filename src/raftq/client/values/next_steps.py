@@ -12,7 +12,7 @@ from raftq.client.values import columns, type_facts
 from raftq.client.values.changes import changes
 from raftq.client.values.guards import OnlyRefusals, ValueWouldChange
 from raftq.client.values.hand_over import HandedOver
-from raftq.client.values.losses import BASE64, LOSSES, LOST_ZONE, first_difference, loses_zone
+from raftq.client.values.losses import BASE64, LOSSES, LOST_ZONE, first_difference, has_bytes_as_text, loses_zone
 from raftq.client.values.records import objects_in, records_in
 from raftq.client.values.value_type import NextSteps, ValueType
 from raftq.client.values.writing import encode_text_too, to_json
@@ -51,6 +51,8 @@ def _refuse_change(result: HandedOver, parameter: ValueType) -> None:
         return
     kind = parameter.kind
     if path := first_difference(kind, result.value, received) or _first_subclass(kind, result.value, received):
+        if has_bytes_as_text(kind, result.value, received):
+            raise ValueWouldChange(BASE64)
         raise ValueWouldChange(
             f"`{path}` would reach the next step with another value or class. {LOSSES}, and give similar classes a "
             "tag field, such as `kind: Literal[...]`"
@@ -81,7 +83,7 @@ def _has_text_as_bytes(sent: Any, received: Any) -> bool:
     if isinstance(sent, dict) and isinstance(received, dict):
         return any(_has_text_as_bytes(sent[key], received[key]) for key in sent.keys() & received.keys())
     if isinstance(sent, list | tuple) and isinstance(received, list | tuple):
-        return any(map(_has_text_as_bytes, sent, received))
+        return any(map(_has_text_as_bytes, sent, received, strict=False))
     return isinstance(sent, str) and isinstance(received, _BINARY) and sent != ""
 
 
@@ -90,7 +92,8 @@ def _has_other_bytes(result: HandedOver, received: Any) -> bool:
 
     Some must be missing, and others new, since a step may also read bytes as text, or compute further ones.
     """
-    before, after = _bytes_in(result.value), _bytes_in(received)
+    before = _bytes_in(result.value)
+    after = _bytes_in(received)
     if not (before - after and after - before):
         return False
     return result.may_have_models or any(hasattr(type(record), "model_dump") for record in records_in(received))

@@ -22,6 +22,7 @@ from raftq.requests import CODEC_MARK
 
 #: The placeholder that pydantic writes for the value of a `SecretStr`.
 MASK = "**********"
+_BINARY_DATA = 'For binary data in a pydantic model, set `ser_json_bytes="base64"` and `val_json_bytes="base64"`'
 
 _log = Log("raftq.client")
 
@@ -147,6 +148,8 @@ def encode_hook(value: Any) -> Any:
         is_model = not isinstance(value, type) and getattr(value, "model_dump", None) is not None
         if is_model:
             return _dump(value)
+    except UnicodeDecodeError as error:
+        raise ValueError(f"{type(value).__name__} cannot be converted: {one_line(error)}. {_BINARY_DATA}") from error
     except BaseException as error:
         raise ValueError(f"{type(value).__name__} cannot be converted: {one_line(error)}") from error
     # Subclasses, such as Django's SafeString or NumPy's float64. `str()` would call their own `__str__`.
