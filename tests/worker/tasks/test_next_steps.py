@@ -10,6 +10,7 @@ from decimal import Decimal
 from typing import Annotated, Any
 from zoneinfo import ZoneInfo
 
+import msgspec
 import pydantic
 import pytest
 from hypothesis import given, settings
@@ -318,6 +319,20 @@ class RecordWithBytes:
     name: bytes
 
 
+class AliasedModel(pydantic.BaseModel):
+    name: bytes = pydantic.Field(alias="Name")
+
+
+class RenamedStruct(msgspec.Struct, rename={"title": "name"}):
+    title: bytes
+
+
+@dataclass
+class Mail:
+    raw: bytes
+    parts: list[ModelWithBytes]
+
+
 @dataclass
 class RecordWithBytesAndModel:
     name: bytes
@@ -356,6 +371,11 @@ def test_bytes_reach_a_step_whose_class_reads_them_as_they_were_written(value, k
         (ModelWithBytes(name=b"abc"), BinaryModel),
         (BinaryModel(name=b"\xfb\xff\xfe"), ModelWithBytes),
         (HexModel(name=b"adam"), RecordWithBytes),
+        ({"Name": b"adam"}, AliasedModel),
+        (RenamedStruct(b"adam"), ModelWithBytes),
+        ([b"adam"], pydantic.RootModel[list[bytes]]),
+        ({7: {"name": b"adam"}}, dict[int, ModelWithBytes]),
+        ({"raw": b"adam", "parts": [{"name": b"adam"}]}, Mail),
     ],
 )
 @with_memory_node
@@ -417,6 +437,15 @@ def test_a_step_may_compute_bytes_whose_base64_the_result_has():
     digest = hashlib.sha256(b"hello").digest()
     [got] = Chain(Upload(body=b"hello", checksum=b64encode(digest)), CheckedUpload).run()
     assert (got.body, got.digest) == (b"hello", digest)
+
+
+class Draft(pydantic.BaseModel):
+    name: str
+    signature: bytes = b""
+
+
+def test_a_step_may_read_the_bytes_of_a_model_as_text_beside_a_default_of_bytes():
+    assert Chain(ModelWithBytes(name=b"adam"), Draft).run() == [Draft(name="adam")]
 
 
 @pytest.mark.parametrize(("value", "convert"), [(zlib.compress(b"ada"), zlib.decompress), (b"YWRh", b64decode)])

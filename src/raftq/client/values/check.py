@@ -23,7 +23,7 @@ from raftq.client.values.losses import (
     lacks_bytes,
     reset_attrs_field,
 )
-from raftq.client.values.next_steps import refuse_changes, refuse_decoded_text, without_unset_fields
+from raftq.client.values.next_steps import refuse_changes, without_unset_fields
 from raftq.client.values.reading import reader
 from raftq.client.values.records import DICTS, objects_in, records_in
 from raftq.client.values.value_type import NextSteps, ValueType, own_type
@@ -87,8 +87,7 @@ def for_next_steps(
             if not parameter.takes_text_for_bytes(result.value):  # a job may pass on base64 that it has received
                 refuse_base64(result.value, result.text, parameter, "next step")
 
-        refuse_decoded_text(result, declared, steps)
-        refuse_changes(result, steps)
+        refuse_changes(result, declared, steps)
         if (sparse := without_unset_fields(result, steps)) is not None:
             return sparse
 

@@ -104,7 +104,7 @@ def _unread_keys(body: Any, value: Any, declared: Collection[str], path: str) ->
                 yield from _unread_keys(sent, item, declared, join(path, key if key in declared else "*"))
             elif key not in declared:  # only a TypedDict drops keys
                 yield _Unread(join(path, unknown_name(key)), key, body, dict)
-    elif (readers := _readers(value.__class__)) is not None:
+    elif (readers := readers_of(value.__class__)) is not None:
         found = list(_in_record(body, value, readers, declared, path))
         if found and type_facts.validators_of(value.__class__):
             from raftq.client.values.validator_input import unused_input  # few bodies have an unknown key
@@ -163,13 +163,13 @@ def declared_names(kind: Any) -> frozenset[str]:
     names = set[str]()
     for part in type_facts.parts(kind, in_models=True):
         if isinstance(part, type):
-            names.update(_readers(part) or (), field_names(part) or ())
+            names.update(readers_of(part) or (), field_names(part) or ())
             names.update(getattr(part, "__required_keys__", ()), getattr(part, "__optional_keys__", ()))
     return frozenset(names)
 
 
 @functools.lru_cache(maxsize=1024)
-def _readers(kind: type) -> _Readers | None:
+def readers_of(kind: type) -> _Readers | None:
     """Return the keys that a class reads, or None if the class has no fields."""
     if issubclass(kind, msgspec.Struct):
         tag = kind.__struct_config__.tag_field

@@ -13,27 +13,37 @@ from raftq.client.values.changes import changes
 from raftq.client.values.guards import OnlyRefusals, ValueWouldChange
 from raftq.client.values.hand_over import HandedOver
 from raftq.client.values.losses import BASE64, LOSSES, LOST_ZONE, first_difference, has_bytes_as_text, loses_zone
-from raftq.client.values.records import objects_in, records_in
+from raftq.client.values.received_bytes import received_bytes
 from raftq.client.values.value_type import NextSteps, ValueType
-from raftq.client.values.writing import encode_text_too, to_json
+from raftq.client.values.writing import to_json
 
-_BINARY = (bytes, bytearray, memoryview)
 _OTHER_BYTES = (
     "Bytes would reach the next step as other bytes, since a pydantic model has its own way to write and read them: "
     "return the class that the step declares"
 )
 
 
-def refuse_changes(result: HandedOver, steps: NextSteps) -> None:
-    """Raises ValueWouldChange, and nothing else."""
+def refuse_changes(result: HandedOver, declared: ValueType | None, steps: NextSteps) -> None:
+    """Raises ValueWouldChange, and nothing else.
+
+    declared: the return annotation of the job's task.
+    """
     for parameter in steps.parameters:
-        may_recode_bytes = parameter.has_bytes and result.may_have_models
+        may_decode_text = _may_decode_text(result, declared, parameter)
+        may_recode_bytes = may_decode_text or (parameter.has_bytes and result.may_have_models)
         if parameter.has_classes_of_program or parameter.has_times or may_recode_bytes:
             with OnlyRefusals():  # a step that the result does not fit waits for another release
-                _refuse_change(result, parameter)
+                _refuse_change(result, parameter, may_decode_text=may_decode_text)
 
 
-def _refuse_change(result: HandedOver, parameter: ValueType) -> None:
+def _may_decode_text(result: HandedOver, declared: ValueType | None, parameter: ValueType) -> bool:
+    """Return whether a step could take a task's text for base64. pydantic does so only if the program asks for it."""
+    if declared is None or not parameter.has_bytes or parameter.kind == declared.kind:
+        return False
+    return declared.has_only_real_text and not (result.may_have_models or parameter.has_models)
+
+
+def _refuse_change(result: HandedOver, parameter: ValueType, *, may_decode_text: bool) -> None:
     received = parameter.read(msgspec.json.decode(result.text))
     if result.may_have_models and (why := columns.defaulted_column(result.value, columns.unload_missing(received))):
         raise ValueWouldChange(why)
@@ -44,8 +54,9 @@ def _refuse_change(result: HandedOver, parameter: ValueType) -> None:
     if parameter.is_unchanged(result.value, received):
         return
 
-    if parameter.has_bytes and _has_other_bytes(result, received):
-        raise ValueWouldChange(_OTHER_BYTES)
+    has_model = result.may_have_models or parameter.has_models
+    if may_decode_text or (parameter.has_bytes and has_model):
+        _refuse_other_bytes(result.value, received, may_decode_text=may_decode_text)
 
     if not parameter.has_classes_of_program:
         return
@@ -59,48 +70,13 @@ def _refuse_change(result: HandedOver, parameter: ValueType) -> None:
         )
 
 
-def refuse_decoded_text(result: HandedOver, declared: ValueType | None, steps: NextSteps) -> None:
-    """Raises ValueWouldChange, and nothing else, if a step would decode the text that a task declares as base64.
-
-    pydantic decodes text only where the program has asked for that.
-    """
-    if declared is None or not declared.has_only_real_text or result.may_have_models:
-        return
-
-    for parameter in steps.parameters:
-        if parameter.has_bytes and not parameter.has_models and parameter.kind != declared.kind:
-            with OnlyRefusals():
-                received = parameter.read(msgspec.json.decode(result.text))
-                if _has_text_as_bytes(_plain_with_bytes(result.value), _plain_with_bytes(received)):
-                    raise ValueWouldChange(BASE64)
-
-
-def _plain_with_bytes(value: Any) -> Any:
-    return msgspec.to_builtins(value, enc_hook=encode_text_too, builtin_types=_BINARY)
-
-
-def _has_text_as_bytes(sent: Any, received: Any) -> bool:
-    if isinstance(sent, dict) and isinstance(received, dict):
-        return any(_has_text_as_bytes(sent[key], received[key]) for key in sent.keys() & received.keys())
-    if isinstance(sent, list | tuple) and isinstance(received, list | tuple):
-        return any(map(_has_text_as_bytes, sent, received, strict=False))
-    return isinstance(sent, str) and isinstance(received, _BINARY) and sent != ""
-
-
-def _has_other_bytes(result: HandedOver, received: Any) -> bool:
-    """Return whether bytes have changed on their way into or out of a pydantic model.
-
-    Some must be missing, and others new, since a step may also read bytes as text, or compute further ones.
-    """
-    before = _bytes_in(result.value)
-    after = _bytes_in(received)
-    if not (before - after and after - before):
-        return False
-    return result.may_have_models or any(hasattr(type(record), "model_dump") for record in records_in(received))
-
-
-def _bytes_in(value: Any) -> set[bytes]:
-    return {bytes(each) for each in objects_in(value) if isinstance(each, _BINARY)}
+def _refuse_other_bytes(sent: Any, received: Any, *, may_decode_text: bool) -> None:
+    """Outside of models, bytes change only by the program's own validator."""
+    for each in received_bytes(sent, received):
+        if each.is_in_model and each.were_other_bytes:
+            raise ValueWouldChange(_OTHER_BYTES)
+        if may_decode_text and each.were_other_text:
+            raise ValueWouldChange(BASE64)
 
 
 def _first_subclass(declared: Any, sent: Any, received: Any) -> str | None:
