@@ -405,6 +405,56 @@ def test_the_columns_of_a_row_arrive_as_declared_and_a_json_column_keeps_its_jso
     assert (received.day, received.details) == ("soon", {"due": "2027-01-04"})
 
 
+class Note(SQLModel, table=True):
+    id: int = Field(primary_key=True)
+    data: bytes
+
+
+class Photo(SQLModel, table=True):
+    model_config = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
+
+    id: int = Field(primary_key=True)
+    data: bytes
+    day: date | None = None
+
+
+class Upload(SQLModel, table=True):
+    model_config = pydantic.ConfigDict(val_json_bytes="base64")
+
+    id: int = Field(primary_key=True)
+    data: bytes
+
+
+@pytest.mark.parametrize("table", [Note, Upload])
+def test_the_bytes_of_a_row_that_writes_them_as_text_arrive_as_they_were(table):
+    [received] = passed_on(table(id=1, data=b"YWRh"), table, table)
+    assert received.data == b"YWRh"
+
+
+@with_memory_node
+async def test_a_binary_column_is_read_with_the_options_of_its_class(client):
+    photo = Photo(id=1, data=b"\x89PNG\xfb\xff\xfe", day=date(2027, 1, 4))
+    worker = Worker(client)
+    got = []
+
+    @worker.handler("photos")
+    async def by_name(body: Photo):
+        got.append(body)
+
+    @worker.task
+    async def give(argument: Photo) -> Photo:
+        return argument
+
+    @worker.task
+    async def take(result: Photo):
+        got.append(result)
+
+    await client.queue("photos").enqueue(photo)
+    await give.using(then=take.with_result()).aenqueue(photo)
+    await drain(worker)
+    assert [(each.data, each.day) for each in got] == [(photo.data, photo.day)] * 2
+
+
 @with_memory_node
 async def test_a_row_that_a_middleware_commits_arrives_with_its_id(client, engine):
     worker, current = Worker(client), contextvars.ContextVar("session")

@@ -162,7 +162,9 @@ def _column_reader(kind: Any, name: str) -> Callable[[Any], Any]:
     """A value is converted only if its annotation and its SQL type agree, or SQLAlchemy could not save it."""
     with suppress(Exception):  # the field is no column, or pydantic does not know its type
         loaded = _loaded_class(imported("sqlalchemy").inspect(kind).columns[name].type)
-        validate = imported("pydantic").TypeAdapter(kind.model_fields[name].annotation).validate_python
+        written_as = kind.model_config.get("ser_json_bytes")
+        config = {"val_json_bytes": written_as} if written_as else None
+        validate = imported("pydantic").TypeAdapter(kind.model_fields[name].annotation, config=config).validate_python
 
         def read(value: Any) -> Any:
             if loaded is str or isinstance(value, (dict, list)):
