@@ -4,6 +4,7 @@ from collections import deque
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
+from raftq.client.integrations import imported
 from raftq.client.values.changes import is_json_scalar
 from raftq.client.values.dropped_fields import readers_of
 from raftq.client.values.rows import unloaded_attributes
@@ -45,7 +46,8 @@ def received_bytes(sent: Any, received: Any, *, is_in_model: bool = False) -> It
 
 
 def _without_root(value: Any) -> Any:
-    return value.root if getattr(type(value), "__pydantic_root_model__", False) else value
+    module = imported("pydantic.root_model")
+    return value.root if module is not None and isinstance(value, module.RootModel) else value
 
 
 def _parts(value: Any) -> Iterator[tuple[Any, Any, Any]]:
