@@ -439,6 +439,25 @@ def test_a_step_may_compute_bytes_whose_base64_the_result_has():
     assert (got.body, got.digest) == (b"hello", digest)
 
 
+class SortedParts(pydantic.BaseModel):
+    parts: Annotated[list[BinaryModel], pydantic.AfterValidator(lambda parts: sorted(parts, key=lambda p: p.name)[:2])]
+
+
+def test_a_step_may_sort_and_filter_the_parts_that_hold_bytes():
+    first, second, third = (BinaryModel(name=name) for name in (b"\x01", b"\xfb", b"\xff"))
+    [got] = Chain({"parts": [third, first, second]}, SortedParts).run()
+    assert got.parts == [first, second]
+
+
+class WithoutSignature(pydantic.BaseModel):
+    name: str
+    signature: bytes = pydantic.Field(exclude=True)
+
+
+def test_a_step_gets_its_default_for_bytes_that_the_result_excludes():
+    assert Chain(WithoutSignature(name="adam", signature=b"a"), Draft).run() == [Draft(name="adam")]
+
+
 class Draft(pydantic.BaseModel):
     name: str
     signature: bytes = b""

@@ -13,7 +13,7 @@ from raftq.client.values.changes import changes
 from raftq.client.values.guards import OnlyRefusals, ValueWouldChange
 from raftq.client.values.hand_over import HandedOver
 from raftq.client.values.losses import BASE64, LOSSES, LOST_ZONE, first_difference, has_bytes_as_text, loses_zone
-from raftq.client.values.received_bytes import received_bytes
+from raftq.client.values.received_bytes import bytes_in, received_bytes
 from raftq.client.values.value_type import NextSteps, ValueType
 from raftq.client.values.writing import to_json
 
@@ -71,12 +71,16 @@ def _refuse_change(result: HandedOver, parameter: ValueType, *, may_decode_text:
 
 
 def _refuse_other_bytes(sent: Any, received: Any, *, may_decode_text: bool) -> None:
-    """Outside of models, bytes change only by the program's own validator."""
+    """Outside of models, bytes change only by the program's own validator. A validator may also move them."""
+    changed = set[bytes]()
     for each in received_bytes(sent, received):
-        if each.is_in_model and each.were_other_bytes:
-            raise ValueWouldChange(_OTHER_BYTES)
         if may_decode_text and each.were_other_text:
             raise ValueWouldChange(BASE64)
+        if each.is_in_model and each.were_other_bytes:
+            changed.add(each.received)
+
+    if changed and not changed <= bytes_in(sent):
+        raise ValueWouldChange(_OTHER_BYTES)
 
 
 def _first_subclass(declared: Any, sent: Any, received: Any) -> str | None:

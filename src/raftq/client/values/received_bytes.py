@@ -7,7 +7,9 @@ from typing import Any, NamedTuple
 from raftq.client.integrations import imported
 from raftq.client.values.changes import is_json_scalar
 from raftq.client.values.dropped_fields import readers_of
+from raftq.client.values.records import objects_in
 from raftq.client.values.rows import unloaded_attributes
+from raftq.client.values.type_facts import fields_of
 
 _BINARY = (bytes, bytearray, memoryview)
 
@@ -45,6 +47,10 @@ def received_bytes(sent: Any, received: Any, *, is_in_model: bool = False) -> It
             yield from received_bytes(sent_part, received_part, is_in_model=is_in_model)
 
 
+def bytes_in(value: Any) -> set[bytes]:
+    return {bytes(each) for each in objects_in(value) if isinstance(each, _BINARY)}
+
+
 def _without_root(value: Any) -> Any:
     module = imported("pydantic.root_model")
     return value.root if module is not None and isinstance(value, module.RootModel) else value
@@ -57,8 +63,9 @@ def _parts(value: Any) -> Iterator[tuple[Any, Any, Any]]:
     elif isinstance(value, list | tuple | deque):
         yield from ((index, index, part) for index, part in enumerate(value))
     elif readers := readers_of(value.__class__):
-        unloaded = unloaded_attributes(value)  # reading one would start a query
+        excluded = {name for name, field in fields_of(value.__class__).items() if field.exclude}
+        unwritten = excluded | unloaded_attributes(value)  # reading an unloaded one would start a query
         for key, fields in readers.items():
             for name, steps in fields:
-                if not steps and name not in unloaded:
+                if not steps and name not in unwritten:
                     yield key, name, getattr(value, name, None)
