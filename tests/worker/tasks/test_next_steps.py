@@ -323,6 +323,15 @@ class AliasedModel(pydantic.BaseModel):
     name: bytes = pydantic.Field(alias="Name")
 
 
+class ExcludingModel(pydantic.BaseModel):
+    name: bytes = pydantic.Field(exclude=True)
+
+
+@dataclass
+class RecordWithDefault:
+    name: bytes = b""
+
+
 class RenamedStruct(msgspec.Struct, rename={"title": "name"}):
     title: bytes
 
@@ -372,6 +381,8 @@ def test_bytes_reach_a_step_whose_class_reads_them_as_they_were_written(value, k
         (BinaryModel(name=b"\xfb\xff\xfe"), ModelWithBytes),
         (HexModel(name=b"adam"), RecordWithBytes),
         ({"Name": b"adam"}, AliasedModel),
+        (RecordWithBytes(b"adam"), ExcludingModel),
+        (ExcludingModel(name=b"adam"), RecordWithDefault),
         (RenamedStruct(b"adam"), ModelWithBytes),
         ([b"adam"], pydantic.RootModel[list[bytes]]),
         ({7: {"name": b"adam"}}, dict[int, ModelWithBytes]),
@@ -447,15 +458,6 @@ def test_a_step_may_sort_and_filter_the_parts_that_hold_bytes():
     first, second, third = (BinaryModel(name=name) for name in (b"\x01", b"\xfb", b"\xff"))
     [got] = Chain({"parts": [third, first, second]}, SortedParts).run()
     assert got.parts == [first, second]
-
-
-class WithoutSignature(pydantic.BaseModel):
-    name: str
-    signature: bytes = pydantic.Field(exclude=True)
-
-
-def test_a_step_gets_its_default_for_bytes_that_the_result_excludes():
-    assert Chain(WithoutSignature(name="adam", signature=b"a"), Draft).run() == [Draft(name="adam")]
 
 
 class Draft(pydantic.BaseModel):

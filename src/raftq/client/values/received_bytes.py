@@ -9,7 +9,6 @@ from raftq.client.values.changes import is_json_scalar
 from raftq.client.values.dropped_fields import readers_of
 from raftq.client.values.records import objects_in
 from raftq.client.values.rows import unloaded_attributes
-from raftq.client.values.type_facts import fields_of
 
 _BINARY = (bytes, bytearray, memoryview)
 
@@ -63,9 +62,8 @@ def _parts(value: Any) -> Iterator[tuple[Any, Any, Any]]:
     elif isinstance(value, list | tuple | deque):
         yield from ((index, index, part) for index, part in enumerate(value))
     elif readers := readers_of(value.__class__):
-        excluded = {name for name, field in fields_of(value.__class__).items() if field.exclude}
-        unwritten = excluded | unloaded_attributes(value)  # reading an unloaded one would start a query
+        unloaded = unloaded_attributes(value)  # reading one would start a query
         for key, fields in readers.items():
             for name, steps in fields:
-                if not steps and name not in unwritten:
+                if not steps and name not in unloaded:
                     yield key, name, getattr(value, name, None)

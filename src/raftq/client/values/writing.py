@@ -23,8 +23,8 @@ from raftq.requests import CODEC_MARK
 #: The placeholder that pydantic writes for the value of a `SecretStr`.
 MASK = "**********"
 _BINARY_DATA = (
-    'For binary data, set `ser_json_bytes="base64"` and `val_json_bytes="base64"` in the `model_config` of the class '
-    "that has the field"
+    'For binary data, set `ser_json_bytes="base64"` and `val_json_bytes="base64"` in the `model_config` of the '
+    "innermost model that holds the field"
 )
 
 _log = Log("raftq.client")
