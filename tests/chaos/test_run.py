@@ -190,8 +190,12 @@ async def test_a_node_that_does_not_stop_on_sigterm_is_reported(
     async with struck(cluster := LocalCluster(tmp_path, 1)) as (context, _):
         reported: list[NodeExit] = []
         context.restarter.on_exit = reported.append
-        stopping = asyncio.create_task(cluster.stop("n1"))
-        await asyncio.sleep(0)  # it has begun
+        while True:
+            stopping = asyncio.create_task(cluster.stop("n1"))
+            await asyncio.sleep(0)  # it has begun
+            if not stopping.done():  # on a busy machine, the node may exit before this test runs again
+                break
+            await cluster.start("n1")
         await cluster.kill("n1")
         assert await stopping is None
         await cluster.start("n1")
