@@ -107,8 +107,23 @@ def test_described_keys_have_their_released_form():
     assert (message.body["raftq-types"], message.attributes) == ({"event": ["int", notes]}, NOTED_ATTRIBUTES)
 
 
+def test_the_model_in_the_reference_carries_binary_data():
+    [block, _] = blocks.of(blocks.ROOT / "docs/reference/values.md")
+    names = {"__name__": __name__}
+    exec(block.text, names)  # noqa: S102 - the example of the manual
+    image = names["Image"](data=b"\x89PNG\xfb\xff\xfe")
+    worker = Worker()
+
+    @worker.task(name="copy", result_seconds=60)
+    def copy(original: type(image)) -> type(image):
+        return original
+
+    with Recorder(run=worker):
+        assert copy.enqueue(image).result() == image
+
+
 def test_the_message_in_the_reference_is_that_of_its_call():
-    [block] = blocks.of(blocks.ROOT / "docs/reference/values.md")
+    [_, block] = blocks.of(blocks.ROOT / "docs/reference/values.md")
     untyped_bill = Worker().task(name="shop.bill")(lambda order: order)
     message = untyped_bill.message(order={"total": Decimal("9.90"), "ids": [7, UUID(int=1)]})
     assert json.loads(block.text) == {"attributes": message.attributes, "body": message.body}
