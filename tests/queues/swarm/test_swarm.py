@@ -14,7 +14,7 @@ SEEDS = range(120)
 _SEEDS_PER_TEST = 20
 _FIRST_EXTENDED_SEED = 40
 #: Together, these runs accept every command. Trying them first only saves time.
-_COVERING_SEEDS = 10, 34, 6, 31, 15, 5, 7, 41, 72
+_COVERING_SEEDS = 10, 34, 6, 31, 15, 5, 7, 41, 72, 0, 1, 2, 3, 11, 24, 27, 29, 33, 35, 46, 95
 
 
 @pytest.mark.slow
