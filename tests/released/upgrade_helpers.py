@@ -36,6 +36,7 @@ RELEASES = {
     "0.15.0": "c766963f",
     "0.16.0": "df1b2c84",
     "0.17.0": "82e15c5c",
+    "0.18.0": "f057ff1c",
 }
 NEWEST = max(RELEASES, key=Version)
 #: The version of Python on which the releases without a file `.python-version` ran.

@@ -11,7 +11,7 @@ from typing import Final
 VERSION_MAX: Final = 27
 #: The lowest machine version at which this code serves clients: that of the previous release. Lower versions are only
 #: replayed. A leader's first command raises the cluster to this version, and a peer without it is refused.
-VERSION_MIN: Final = 26
+VERSION_MIN: Final = 27
 
 #: Release -> its `VERSION_MAX`.
 RELEASES: Final = {
@@ -32,6 +32,7 @@ RELEASES: Final = {
     "0.15.0": 24,
     "0.16.0": 25,
     "0.17.0": 26,
+    "0.18.0": 27,
 }
 
 #: Sparse blocks are compacted, and the cluster-wide counters keep the totals of deleted queues.

@@ -8,16 +8,14 @@ well-formed value of the expected type raise Malformed, and no other exception. 
 replication loop has all its fields, each of the right type. Nothing is ever unpickled.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator
-from typing import Annotated, Final, Literal, NoReturn, TypeVar
+from typing import Annotated, Final, Literal, NoReturn
 
 import msgspec
 from msgspec import Meta
 
-from tests.replication.frames.peer_messages_0_17_0 import MESSAGES, Name, Number, PeerMessage
+from tests.replication.frames.peer_messages_0_18_0 import MESSAGES, Name, Number, PeerMessage
 
 #: Version of the peer protocol. Increase it when new and old nodes cannot talk to each other: both sides then refuse
 #: the connection.
@@ -34,7 +32,6 @@ PREFIX_BYTES: Final = 4
 #: Part of a `Refusal.reason`, by which `raftq why` recognizes it.
 OTHER_BACKUP: Final = "were restored from different backups"
 
-T = TypeVar("T")
 Buffer = bytes | bytearray | memoryview
 #: A lane is a pair of connections for one kind of traffic: "main" for Raft, "bulk" for snapshots, "work" for forwarded
 #: commands.
@@ -221,7 +218,7 @@ def frame(value: object) -> bytearray:
     return data
 
 
-def parts(items: list[T], size: Callable[[T], int], bytes_max: int = FRAME_BYTES) -> Iterator[list[T]]:
+def parts[T](items: list[T], size: Callable[[T], int], bytes_max: int = FRAME_BYTES) -> Iterator[list[T]]:
     """Split `items` into groups, one per frame. A group ends with the item that brings its size to `bytes_max`."""
     start = total = 0
     for end, item in enumerate(items, 1):
