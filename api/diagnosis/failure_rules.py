@@ -28,6 +28,7 @@ from raftq.api.diagnosis.cause_types import (
 from raftq.api.diagnosis.worker_reports import WorkerReports
 from raftq.api.http import identifiers
 from raftq.api.trackers.failing_workers import FailingHandler, LockReport
+from raftq.common import chance
 from raftq.queues.views.trackers.failure_shares import QueueShares
 from raftq.queues.views.trackers.failure_streaks import (
     QUEUE_IDLE_MS,
@@ -53,10 +54,9 @@ _RELEASES_SPAN_MS_MIN: Final = 60_000
 #: for this time. The longer time applies to a queue that still has messages, which may be waiting for their retries.
 _LINGER_MS = 60_000
 _LINGER_LONG_MS = 300_000
-#: A worker is blamed for a run of failed jobs only if the other workers have acked this many jobs meanwhile, and if the
-#: probability of such a run, at the failure rate of the others, is below `_CHANCE_MAX`.
+#: A worker is blamed for a run of failed jobs only if the other workers have acked this many jobs meanwhile, and if
+#: such a run is unlikely at the failure rate of the others.
 _OTHERS_ACKED_MIN: Final = 5
-_CHANCE_MAX: Final = 1e-4
 
 
 class FailureFacts(NamedTuple):
@@ -103,9 +103,7 @@ def _is_credible(handler: FailingHandler, shares: QueueShares | None) -> bool:
     if shares is None:
         return True
     tally = shares.handlers.get(handler.name) if shares.handlers else shares.total
-    if tally is None or (failed_elsewhere := tally.failed - handler.failures) < _MESSAGES_MIN:
-        return True
-    return _is_unlikely(handler.failures, failed_elsewhere, tally.acked)
+    return tally is None or not chance.may_be_chance(handler.failures, tally.failed - handler.failures, tally.acked)
 
 
 def add_reports(key: str, outages: Sequence[Finding], reports: WorkerReports, now_ms: int) -> list[Finding]:
@@ -177,12 +175,7 @@ def _others_succeed(queue: QueueStreaks, streak: Streak) -> bool:
     """
     acked = streak.acked_meanwhile
     failed = queue.failed_between_acks - streak.failed_before
-    return acked >= max(_OTHERS_ACKED_MIN, failed) and _is_unlikely(len(streak.new_messages), failed, acked)
-
-
-def _is_unlikely(failures_in_a_row: int, others_failed: int, others_acked: int) -> bool:
-    failure_rate = (others_failed + 1) / (others_failed + others_acked + 2)
-    return failure_rate**failures_in_a_row < _CHANCE_MAX
+    return acked >= max(_OTHERS_ACKED_MIN, failed) and chance.is_unlikely(len(streak.new_messages), failed, acked)
 
 
 def _failing_queue_cause(facts: FailureFacts, streak: Streak) -> Finding:

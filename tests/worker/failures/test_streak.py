@@ -46,6 +46,7 @@ def test_a_worker_stands_back_only_after_an_ack_elsewhere_and_then_runs_no_last_
             continue
         elif event == "fails elsewhere":
             failures[job_id] += 1
+            streak.on_failures_elsewhere(number)
         elif event == "is lost":
             states[job_id] = "dead" if keeps_results else "unknown"
             losses += 1
@@ -80,11 +81,19 @@ def test_trials_become_rare_but_never_stop() -> None:
 
 def test_a_worker_runs_its_jobs_and_reports_nothing_until_a_trial_has_failed() -> None:
     streak = proven()
+    streak.on_look(dict.fromkeys("1234", "acked"), 0, 0, 0)
     assert [admit(streak, job_id, 0) for job_id in "abc"] == ["trial"] * 3
     streak.on_failure("began earlier", 0, is_trial=False)
     assert not streak.is_reported(0)
     streak.on_failure("trial", 0, is_trial=True)
     assert streak.is_reported(0)
+
+
+def test_one_success_elsewhere_is_too_little_for_a_report() -> None:
+    streak = proven()
+    streak.on_failure("trial", 0, is_trial=True)
+    assert streak.stands_back(0)
+    assert not streak.is_reported(0)
 
 
 def test_only_a_release_that_nobody_takes_up_ends_a_proof_early() -> None:
@@ -163,3 +172,34 @@ def test_one_release_of_a_last_attempt_is_not_reported() -> None:
     streak.on_look({"a": "acked"}, 0, 0, 1)
     assert streak.stands_back(100)
     assert not streak.is_reported(100)
+
+
+def test_a_run_that_may_be_chance_releases_only_last_attempts_and_is_not_reported() -> None:
+    streak = proven()
+    streak.on_failure("5", 0, is_trial=True)
+    streak.on_failures_elsewhere(20)
+
+    assert [admit(streak, str(number), 1) for number in range(10, 15)] == ["trial"] * 5
+    assert admit(streak, "15", 1, failures=3, is_last=True) == "release"
+    assert not streak.is_reported(1)
+
+
+def test_a_run_that_outlasts_chance_makes_the_worker_release_jobs() -> None:
+    streak = proven()
+    streak.on_failures_elsewhere(20)
+    for number in range(100):
+        streak.on_failure(str(number), 0, is_trial=True)
+
+    assert [admit(streak, str(number), 1) for number in range(200, 203)] == ["trial", "release", "release"]
+    assert streak.is_reported(1)
+
+
+def test_failures_before_the_first_proof_excuse_no_run() -> None:
+    streak = Streak()
+    for number in range(5):
+        streak.on_failure(str(number), 0, is_trial=True)
+        streak.remember(str(number), 0)
+    streak.on_failures_elsewhere(1000)
+    streak.on_look(dict.fromkeys("01234", "acked"), 0, 0, 0)
+
+    assert streak.is_reported(0)
