@@ -70,10 +70,10 @@ INEXPRESSIBLE = [
     # A program has one backend of Django, and Celery never stands back. The recorder has no second worker.
     f"failure=broken worker, {_TASKS}|Celery task",
     "failure=broken worker, handler=Recorder",
-    # An invalid body waits only in a handler's queue that has no `dead_letter_queue`, which these rows set.
+    # An invalid body waits only in a handler's queue without a `dead_letter_queue` or a limit, which these rows set.
     "failure=invalid body, kinds=task|named task",
     f"failure=invalid body, {_TASKS}",
-    "failure=invalid body, queue=SQS FIFO",
+    "failure=invalid body, queue=SQS FIFO|ordered|limited",
     "failure=invalid body, meanwhile=raised limit",
     "failure=invalid body, event=delete + restore",
     # Only a running worker of raftq cleans up after a job, and Django's tasks have no middleware.

@@ -133,6 +133,17 @@ async def test_with_retries_or_a_dead_letter_queue_it_is_a_dead_letter_at_once(c
     assert (len(await dead_letters(client)), paid) == (1, [2])
 
 
+@pytest.mark.parametrize("shape", ["single", "bulk", "unknown kind"])
+@pytest.mark.parametrize("limit", ["max_messages", "max_bytes", "rate_limit", "group_rate_limit"])
+@with_memory_node
+async def test_it_uses_up_no_limit_of_its_queue_by_waiting(client, shape, limit):
+    await send(client, shape, **{limit: 10_000})
+    worker, paid = release(client, "old", shape)
+    assert await seconds_to_drain(worker) < 5
+    assert (len(await dead_letters(client)), paid) == (1, [2])
+    assert (await client.stats(QUEUE))["totals"]["delivered"] == 2
+
+
 @with_memory_node
 async def test_the_programs_own_rejection_does_not_wait_whatever_its_text(client):
     worker = Worker(client)
@@ -219,6 +230,15 @@ def test_a_recorder_that_follows_failures_simulates_the_wait(shape, options, sec
         new, paid = release(None, "new", shape)
         recorder.work(new)
         assert paid == [1] * (state == "delayed")
+
+
+def test_a_recorder_lets_no_invalid_message_wait_under_a_limit():
+    worker, _ = release(None, "old")
+    with Recorder() as recorder, Client() as client:
+        client.define_queue(QUEUE, {"max_messages": 20})
+        sent = client.queue(QUEUE).enqueue(INVOICE)
+        recorder.work(worker, follow_failures=True, seconds=1)
+        assert client.job(QUEUE, sent.id).state == "dead"
 
 
 def test_a_recorder_otherwise_raises_the_error():

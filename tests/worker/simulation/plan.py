@@ -262,7 +262,8 @@ class Plan:
         #: All messages, by number.
         self.messages = []
         self.total_concurrency = Random(seed).randint(1, 4) if "total" in features else None
-        self.is_unlimited = {"unlimited", "no-retries", "implicit-dead"} <= features and "tasks" not in features
+        has_no_failure_limit = {"unlimited", "no-retries", "implicit-dead"} <= features and "tasks" not in features
+        self.is_unlimited = has_no_failure_limit and not features & {"rate", "slow-rate"}
         needs_dead_letter_queue = features & {"tasks", "no-retries"} and not self.is_unlimited
         self.has_implicit_dead_letters = "implicit-dead" in features and not needs_dead_letter_queue
         self.queues = [self._queue(name) for name in "ab"[: 1 + bool(features & {"two-queues", "two-clusters"})]]
