@@ -1,5 +1,6 @@
 """`Recorder.calls`, `Recorder(run=worker)`, and recorders that nest."""
 
+import asyncio
 import sqlite3
 import threading
 from contextlib import closing
@@ -71,6 +72,43 @@ async def test_jobs_run_at_once_in_an_async_test():
         await count_down.aenqueue(1)
         note.enqueue("blocking")
     assert events == ["awaited", 1, "blocking"]
+
+
+async def test_a_plain_task_may_call_asyncio_run_in_an_async_test():
+    own = Worker()
+
+    @own.task(queue="recorded-loops", result_seconds=60)
+    def double(number: int) -> int:
+        return asyncio.run(asyncio.wait_for(asyncio.sleep(0, 2 * number), 600))
+
+    test_task = asyncio.current_task()
+    with Recorder() as recorder:
+        job = await double.aenqueue(1)
+        await recorder.work(own)
+        assert await job.aresult() == 2
+    with Recorder(run=own):
+        job = await double.aenqueue(2)
+        assert await job.aresult() == 4
+    assert asyncio.current_task() is test_task
+
+
+async def test_an_async_test_keeps_its_task_and_its_timeout_after_a_plain_task_has_raised():
+    own = Worker()
+
+    @own.task(queue="recorded-loops")
+    def fail() -> None:
+        raise KeyError
+
+    test_task = asyncio.current_task()
+    with Recorder() as recorder:
+        await fail.aenqueue()
+        with pytest.raises(KeyError):
+            await recorder.work(own)
+
+    assert asyncio.current_task() is test_task
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(0):
+            await asyncio.sleep(600)
 
 
 def test_only_the_innermost_recorder_records_and_runs():
