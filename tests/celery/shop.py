@@ -18,6 +18,8 @@ app = Celery("shop")
 app.conf.task_acks_late = app.conf.task_reject_on_worker_lost = "EARLY_ACKS" not in os.environ
 app.conf.broker_transport_options = {"lease_seconds": float(os.environ["LEASE_SECONDS"]), "timeout_seconds": 120}
 app.conf.broker_transport_options["reject_failures"] = "REJECT_FAILURES" in os.environ
+app.conf.worker_pool_start_method = os.environ.get("START_METHOD", "fork")
+app.conf.worker_proc_alive_timeout = 120
 app.conf.task_annotations = {"limited": {"rate_limit": "4/s"}}
 app.conf.beat_schedule = {"tick": {"task": "job", "args": ["tick"], "schedule": 0.2}}
 
@@ -64,6 +66,15 @@ def end(self, how):
         case "hangs":
             time.sleep(900)
     return None
+
+
+@app.task(name="retry_and_crash", bind=True)
+def retry_and_crash(self):
+    job("retry" if self.request.retries else "first")
+    if not self.request.retries:
+        self.retry(countdown=0, throw=False)
+        if not self.request.delivery_info["redelivered"]:
+            os._exit(1)
 
 
 @app.task(name="hold_gil")

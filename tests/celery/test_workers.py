@@ -90,6 +90,15 @@ def test_only_final_failures_become_dead_letters_and_each_has_its_reason(site, s
         assert how != "raises" or letter.dead_letter.traceback.startswith('File "shop.py"')
 
 
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+def test_the_first_task_of_a_process_sends_its_retry_once_despite_a_crash(site, start, tmp_path, method):
+    site.app().send_task("retry_and_crash")
+    start("--without-mingle", START_METHOD=method)
+    wait_until(lambda: not site.tasks(), 120, "all tasks are settled")
+
+    assert runs(tmp_path) == ["first", "first", "retry"]
+
+
 def start_endless_task(site, start, folder, pool):
     """Return the worker, when Celery's main process knows that its task without `acks_late` runs."""
 
