@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 from raftq.client.connection.environment import Access
-from raftq.client.connection.http.transport import Headers
 
 #: The kinds of fault that a cluster may be able to inject:
 #: - links: cut network links, also in one direction.
@@ -57,9 +56,9 @@ class LinkDegradation(NamedTuple):
     bytes_per_second: int | None = None
 
 
-def authorization(access: Access) -> Headers:
+def authorization(access: Access) -> dict[str, str]:
     """Return the Authorization header for a request that is sent without the client library."""
-    return Headers({} if access.token is None else {"Authorization": f"Bearer {access.token}"})
+    return {} if access.token is None else {"Authorization": f"Bearer {access.token}"}
 
 
 class Cluster(ABC):

@@ -47,6 +47,7 @@ from raftq.client.settings import Filter, QueueChanges, QueueSettings, QueueStat
 from raftq.client.stats import Stats
 from raftq.client.validation import checked_token, queue_name
 from raftq.client.values.writing import DumpingOnce
+from raftq.common.secret_text import hidden
 from raftq.common.url_secrets import printable_urls
 from raftq.common.urls import node_urls
 from raftq.requests import DedupUntil
@@ -108,6 +109,7 @@ class AsyncClient(Operations):
         batching: Batching | None = None,
         codec: Codec | None = None,
     ) -> None:
+        token = hidden(token)
         if not isinstance(patience, Patience | None):
             raise TypeError(f"patience must be a Patience: write Patience(timeout_seconds=30), not {patience!r}")
         self._patience = patience

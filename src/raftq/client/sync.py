@@ -95,6 +95,7 @@ from raftq.client.settings import (
 )
 from raftq.client.stats import Stats
 from raftq.client.transactions import Operation
+from raftq.common.secret_text import hidden
 from raftq.requests import ArchiveMode, ArchiveOutcome, DedupUntil
 
 
@@ -151,6 +152,7 @@ class Client(SyncClient[AsyncClient]):
         batching: Batching | None = None,
         codec: Codec | None = None,
     ) -> None:
+        token = hidden(token)
         wrapped = AsyncClient(
             urls,
             namespace=namespace,

@@ -14,6 +14,7 @@ from typing import Any, get_args
 import msgspec
 
 from raftq.common import units
+from raftq.common.secret_text import hidden
 from raftq.requests import NAME_PATTERN, When
 
 _TOKEN = re.compile(r"rq_[0-9a-f]{12}_[A-Za-z0-9_-]{43}")
@@ -62,7 +63,7 @@ def checked_token(text: str) -> str:
     """
     if not isinstance(text, str):
         raise TypeError(f"a token must be a string, not {type(text).__name__}")
-    token = units.strip_quotes(text)
+    token = hidden(units.strip_quotes(text))
     if not _TOKEN.fullmatch(token):
         raise ValueError("this is not a raftq token: one has the form rq_, 12 hex digits, _, and 43 more characters")
     return token

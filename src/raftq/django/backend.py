@@ -23,6 +23,7 @@ from raftq.client.connection.request_retries import Patience
 from raftq.client.errors import NotFound
 from raftq.client.models import EnqueuedMessage
 from raftq.client.sync import Client
+from raftq.common.secret_text import hidden
 from raftq.django.backend_base import BaseTaskBackend
 from raftq.django.jobs import Job, new_result, result_from_message, update_result
 from raftq.django.options import RaftqTask
@@ -75,7 +76,8 @@ class Options(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     def access(self) -> dict[str, Any]:
         """Return the keyword arguments for `Client`: these options, with defaults from the environment."""
         urls = self.urls or environment.urls()
-        overrides = {name: getattr(self, name) for name in environment.Access._fields if getattr(self, name)}
+        own = environment.Access(self.namespace, hidden(self.token), self.ca_file)
+        overrides = {name: value for name, value in own._asdict().items() if value}
         return {
             "urls": urls if isinstance(urls, str) else ",".join(urls),
             **environment.access(urls)._asdict(),

@@ -6,7 +6,7 @@ import pytest
 
 from raftq import AsyncClient, NewMessage, OutcomeUnknown, Patience, Refused
 from raftq.client.connection.attempt_ids import ATTEMPT_HEADER
-from raftq.client.connection.http.transport import Exchange, Headers, Lost
+from raftq.client.connection.http.transport import Exchange, Lost
 from raftq.client.lease_guard.guard import shared_file
 from raftq.client.lease_guard.process import Guard
 from raftq.queues.commands import Attempt, CheckAttempts
@@ -161,7 +161,7 @@ async def test_a_write_that_has_committed_keeps_its_request_id_in_a_new_epoch(no
 
 async def test_a_late_lease_of_the_lease_guard_takes_no_message(node, client, monkeypatch):
     def post(url, path, body, seconds, headers=()):
-        headers = Headers({"Content-Type": "application/json", **dict(headers)})
+        headers = {"Content-Type": "application/json", **dict(headers)}
         exchange = Exchange("POST", URL + path, headers, body.encode(), seconds)
         if url == "silent":
             node.delayed.append(exchange)

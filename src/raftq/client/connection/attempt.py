@@ -10,7 +10,6 @@ from raftq.client.connection.http.transport import (
     AiohttpTransport,
     Distrusted,
     Exchange,
-    Headers,
     Lost,
     NotSent,
     Response,
@@ -35,7 +34,7 @@ class AttemptSender:
         self._attempt_seconds = attempt_seconds
 
     async def send(
-        self, request: ApiRequest, url: str, headers: Headers, attempts: RetryState
+        self, request: ApiRequest, url: str, headers: dict[str, str], attempts: RetryState
     ) -> Response | Refused | AttemptFailure:
         """Send the request, and wait until `Patience.attempt_seconds` of silence, or the operation's deadline."""
         if self._loop.is_closed:
@@ -95,7 +94,7 @@ class AttemptSender:
                 self._transport.drop_idle(url, silent_seconds / 2)
 
     def _send_once(
-        self, request: ApiRequest, url: str, headers: Headers, attempts: RetryState, traffic: Traffic
+        self, request: ApiRequest, url: str, headers: dict[str, str], attempts: RetryState, traffic: Traffic
     ) -> Awaitable[Response]:
         """Return the coroutine that gets the response to one attempt. It raises NotSent or Lost."""
         seconds_left = attempts.attempt_timeout()

@@ -15,6 +15,7 @@ from weakref import WeakSet
 from raftq.client.connection.event_loop_binding import delaying_forks
 from raftq.client.log import Log
 from raftq.common import units
+from raftq.common.secret_text import hidden
 from raftq.common.urls import DEFAULT_URL, local_address, node_urls
 
 #: In these variables, `raftq worker` offers the cluster in ./data to the application and to its child processes.
@@ -60,7 +61,7 @@ def urls() -> str:
 
 def access(own_urls: str | Sequence[str] | None = None) -> Access:
     """`own_urls` are the URLs that the program has named, if any. Raises ValueError."""
-    return Access(default_namespace(), variable("RAFTQ_TOKEN"), _ca_file(own_urls))
+    return Access(default_namespace(), hidden(variable("RAFTQ_TOKEN")), _ca_file(own_urls))
 
 
 def default_namespace() -> str | None:

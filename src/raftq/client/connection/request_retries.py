@@ -22,7 +22,7 @@ from raftq.client.connection.attempt import AttemptSender
 from raftq.client.connection.attempt_ids import ATTEMPT_HEADER, AttemptId, AttemptIds
 from raftq.client.connection.decision import Facts, Fail, Repeat
 from raftq.client.connection.event_loop_binding import EventLoopBinding
-from raftq.client.connection.http.transport import AiohttpTransport, Headers, Response, Transport
+from raftq.client.connection.http.transport import AiohttpTransport, Response, Transport
 from raftq.client.connection.nodes.cluster_watch import ClusterWatch
 from raftq.client.connection.read_slots import ReadSlots
 from raftq.client.connection.request_headers import FORWARD_HEADERS, RequestHeaders, for_cluster
@@ -335,7 +335,7 @@ class RequestSender:
         connection = self.transport.take_direct(leader)
         return None if connection is None else (leader, connection)
 
-    def begin_direct(self) -> tuple[AttemptId, Headers]:
+    def begin_direct(self) -> tuple[AttemptId, dict[str, str]]:
         """In any thread: return the id and headers of a first attempt. `end_direct` or `call` frees the id."""
         attempt_id = self._attempt_ids.take_free()
         headers = for_cluster(self.headers.with_body, self.discovery.cluster.members)

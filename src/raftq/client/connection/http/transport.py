@@ -68,13 +68,6 @@ class Lost(Exception):
     """The request may have been sent, but no complete response arrived."""
 
 
-class Headers(dict[str, str]):
-    """Request headers whose repr hides the token, so that it does not leak into tracebacks and logs."""
-
-    def __repr__(self) -> str:
-        return repr({name: "..." if name == "Authorization" else value for name, value in self.items()})
-
-
 class Exchange(NamedTuple):
     method: str
     url: str
