@@ -97,7 +97,7 @@ def open_failure(folder: Path, exc: OSError | lmdb.Error) -> StorageError:
         is_raftq = any(folder.glob("log.*")) and not isinstance(exc, lmdb.VersionMismatchError)
         kind = EnvironmentDamaged if is_raftq else UnknownFormat
         return kind(f"{folder}: the data is damaged, or was not written by raftq: {exc}")
-    if code in (errno.EACCES, errno.EPERM) and not os.path.exists(folder):  # noqa: PTH110 - Path.exists may raise
+    if code in (errno.EACCES, errno.EPERM) and not folder.exists():
         make = f"as root, run `install -d -o {os.geteuid()} {shlex.quote(str(folder))}`"
         return EnvironmentUnusable(f"{folder}: no permission to create this folder: {make}")
     if code in (errno.EACCES, errno.EPERM):

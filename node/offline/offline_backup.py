@@ -101,9 +101,10 @@ def node_folders(folders: Sequence[Path]) -> list[Path]:
     """Return the data folders without repetitions. The folder of a `raftq up` cluster stands for those of its nodes."""
     found: dict[Path, Path] = {}
     for folder in folders:
-        state = ClusterFile(folder).read() if folder.is_dir() and not (folder / "data.mdb").exists() else None
+        may_be_cluster = folder.is_dir() and not data_folders.has_node_data(folder)
+        state = ClusterFile(folder).read() if may_be_cluster else None
         of_nodes = [] if state is None else [folder / Path(node.data).name for node in state.nodes]
-        for path in [path for path in of_nodes if (path / "data.mdb").exists()] or [folder]:
+        for path in [path for path in of_nodes if data_folders.has_node_data(path)] or [folder]:
             found.setdefault(path.resolve(), path)
     return list(found.values())
 

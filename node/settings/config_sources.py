@@ -82,8 +82,10 @@ def load(flags: Mapping[str, str], environ: Mapping[str, str], file: Path | None
         raise Fatal(
             Exit.CONFIG, f"{name} is not set: give {flag(name)}, {variable(name)}, or {name} in a --config file"
         )
-    if file is not None and not values.get("bootstrap_record_file") and (file.parent / BOOTSTRAP_RECORD).exists():
-        values["bootstrap_record_file"] = str(file.parent / BOOTSTRAP_RECORD)
+    if file is not None and not values.get("bootstrap_record_file"):
+        record = file.parent / BOOTSTRAP_RECORD
+        if record.exists(follow_symlinks=False):  # a link into a closed folder must stop the node too
+            values["bootstrap_record_file"] = str(record)
     config = Config(**values)
     if conflict := find_conflict(config):
         raise Fatal(Exit.CONFIG, conflict)

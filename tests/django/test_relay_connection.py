@@ -31,3 +31,14 @@ def test_a_write_that_found_the_database_locked_leaves_no_open_cursor_to_the_gar
         refused, _successful = cursors
         with pytest.raises(sqlite3.ProgrammingError, match="closed cursor"):
             refused.fetchone()
+
+
+def test_a_database_that_cannot_be_reached_does_not_count_as_one_without_an_outbox(tmp_path, monkeypatch):
+    (tmp_path / "closed").symlink_to(tmp_path / "closed")  # root may enter every real folder
+    with closing(RelayConnection("default")) as relay:
+        monkeypatch.setitem(relay.wrapper.settings_dict, "NAME", tmp_path / "missing.db")
+        assert not relay.may_have_outbox()
+
+        monkeypatch.setitem(relay.wrapper.settings_dict, "NAME", tmp_path / "closed" / "shop.db")
+        with pytest.raises(OSError, match="symbolic links"):
+            relay.may_have_outbox()

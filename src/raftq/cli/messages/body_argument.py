@@ -100,7 +100,7 @@ def _check_mistyped_body(argument: str, *, is_json: bool) -> None:
     if dashed and f"--{dashed[1]}" in options:
         line = f"{argument} begins with a dash, not with hyphens: write --{dashed[1]}, or put -- before a text"
         raise click.UsageError(line)
-    if argument.startswith("@") and _is_file(argument[1:]):
+    if argument.startswith("@") and Path(argument[1:]).is_file():
         instead = f"for the content of the file, write - < {shlex.quote(argument[1:])}"
         if is_json:
             raise click.UsageError(f"{argument} is not JSON: {instead}")
@@ -154,10 +154,3 @@ def _json_body(data: bytes) -> JsonText:
             'several messages go into {"messages": [...]}.', "for a message per line, use raftq write."
         )
         raise click.UsageError(f"{reason} To send it as text, leave out --body-json.") from error
-
-
-def _is_file(name: str) -> bool:
-    try:
-        return Path(name).is_file()
-    except OSError, ValueError:  # for example, too long for a file name
-        return False

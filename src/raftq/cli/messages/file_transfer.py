@@ -25,7 +25,7 @@ from raftq.client.errors import NotFound
 from raftq.client.files.file_to_queue import FileWriter, Repeated, WriteResult
 from raftq.client.files.queue_to_file import LINES_MAX, FileReader, ReadState
 from raftq.client.files.source_file import Limits
-from raftq.common import disk_errors
+from raftq.common import disk_errors, paths
 from raftq.node.exit_codes import Exit, Fatal
 
 _RESUME_HINT = "run the same command again, it resumes where it stopped"
@@ -220,8 +220,12 @@ def _run_transfer[T](move: Callable[[AsyncClient], Awaitable[T]], timeout: float
 
 def _check_source(queue: str, file: Path) -> None:
     """Raise Fatal if `file` does not exist, with a suggestion of the command that the user probably meant."""
-    if file.exists():
-        return
+    try:
+        if paths.exists(file):
+            return
+    except OSError as error:
+        raise Fatal(Exit.FILE_REFUSED, f"cannot read {file}: {error.strerror}") from error
+
     if Path(queue).is_file():
         raise Fatal(
             Exit.FILE_REFUSED, f"there is no file {file}. The queue comes first: {suggest('write', file, queue)}"

@@ -58,7 +58,7 @@ class SourceWatch:
         """Yield changes until the folders need new watches."""
 
         def is_relevant(change: Change, path: str) -> bool:
-            return self._is_source(change, Path(path).name) or path in folders or os.path.isdir(path)  # noqa: PTH112
+            return self._is_source(change, Path(path).name) or path in folders or Path(path).is_dir()
 
         is_first = True
         for events in watch(
