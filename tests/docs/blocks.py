@@ -116,7 +116,6 @@ PARSED = (
     "docs/operating/problems.md",
     "docs/reference/data-folders.md",
     "docs/reference/repairs.md",
-    "docs/reference/upgrading.md",
     "docs/runbooks.md",
     "docs/operating/standby.md",
 )
