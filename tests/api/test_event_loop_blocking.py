@@ -645,27 +645,38 @@ def test_no_pass_takes_a_whole_frame(
 ) -> None:
     encoder = msgspec.json if "json" in protocol else msgspec.msgpack
     frame = encoder.encode([{"op": "enqueue", "id": number, **one} for number, one in enumerate(operations)])
+    has_many = len(operations) > 1
 
     async def send(port: int) -> None:
         url = f"http://127.0.0.1:{port}/v1/stream"
         async with aiohttp.ClientSession() as session, session.ws_connect(url, protocols=[protocol]) as socket:
-            apart.loop.call_soon_threadsafe(apart.loop.begin_anew)
+            apart.loop.call_soon_threadsafe(apart.loop.begin_anew, has_many)
             await (socket.send_str(frame.decode()) if "json" in protocol else socket.send_bytes(frame))
             answers: list[Any] = []
             while len(answers) < len(operations):
                 answers += encoder.decode((await socket.receive()).data)
             assert all("answer" in answer for answer in answers)
 
-    ratios: list[float] = []
-    while not ratios or (ratios[-1] > 2 and len(ratios) < 6):
+    def measure() -> tuple[float, float]:
+        """Return the work of the longest pass, and of all passes."""
         node = apart.run(_started(large))
         try:
             gc.disable()
             asyncio.run(send(node.port))
-            ratios.append(apart.loop.longest / _current_limit_ms())
+            return apart.loop.longest, apart.loop.total
         finally:
             gc.enable()
+            apart.loop.call_soon_threadsafe(apart.loop.begin_anew)
             apart.run(node.api.stop())
+
+    if has_many:
+        longest_calls, all_calls = measure()
+        assert longest_calls <= all_calls / STEPS_MIN
+        return
+
+    ratios: list[float] = []
+    while not ratios or (ratios[-1] > 2 and len(ratios) < 6):
+        ratios.append(measure()[0] / _current_limit_ms())
     assert min(ratios) <= 2, ratios  # msgspec reads a large operation in one call
 
 

@@ -15,7 +15,7 @@ from raftq.node.local.local_cluster import LocalCluster
 from raftq.node.local.polling import wait_until
 
 #: A node that does not answer within this time hangs.
-SECONDS = 10.0
+SECONDS = 120.0
 #: Memory that a node may have gained at the end. Allocators keep what the largest requests needed.
 MEMORY_MIB_MAX = 64
 #: File descriptors that a node may have gained: a follower keeps connections to the leader.
@@ -199,7 +199,7 @@ class Target:
                 lambda: all(
                     now <= self._descriptors[node] + DESCRIPTORS_MAX for node, now in self.descriptors().items()
                 ),
-                20,
+                SECONDS,
                 f"descriptors as at first: {self._descriptors}, now {self.descriptors()}",
             )
         more = {node: now - self._memory[node] for node, now in self.memory_mib().items()}

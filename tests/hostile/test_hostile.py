@@ -8,7 +8,8 @@ import pytest
 from tests.hostile.campaign import FAMILIES, GUARDED, Tally, attacked, run
 from tests.hostile.target import Target
 
-pytestmark = pytest.mark.extended
+# The family `decoding` sends tens of thousands of requests. The timeout only stops a hang.
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(3600)]
 
 
 @pytest.fixture(scope="module")

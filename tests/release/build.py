@@ -13,12 +13,13 @@ _NOT_INSTALLED = {".md", ".go", ".mod"}
 #: Program of a project that does not have raftq's server.
 _CLIENT = "from raftq import *; from raftq.testing import Recorder; Client('http://127.0.0.1:1').close()"
 #: One message on a node of its own.
+#: A new environment has no bytecode, so its node starts slowly. The limits only stop a hang.
 _SERVER = """
-from raftq import Client
+from raftq import Client, Patience
 from raftq.testing import Server
-with Server() as server, Client(server.url) as client:
+with Server(seconds=900) as server, Client(server.url, patience=Patience(timeout_seconds=900)) as client:
     client.queue("jobs").enqueue("hello")
-    [message] = client.lease("jobs")
+    [message] = client.lease("jobs", lease_seconds=900)
     client.ack("jobs", [message.receipt])
     print(message.body)
 """

@@ -16,7 +16,7 @@ from tests.cluster.up import READY, Up
 from tests.release.build import Environment, build, installed, missing, shipped, sources, use
 from tests.release.lock import ROOT
 
-pytestmark = pytest.mark.extended
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(3600)]
 
 #: The subpackages of `raftq` in the wheel.
 PACKAGES = {

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq import Client, NotFound, Worker, outbox
+from raftq import Client, NotFound, Patience, Worker, outbox
 from raftq.common.free_ports import free_port_range
 from raftq.node.local.local_cluster import PEER_PORT_OFFSET
 from raftq.node.local.polling import wait_until
@@ -24,7 +24,11 @@ from tests.cluster.conftest import up  # noqa: F401 - a fixture
 from tests.cluster.up import READY
 from tests.released.upgrade_helpers import NODES, ROOT, Installation, Nodes, old  # noqa: F401 - a fixture
 
-pytestmark = pytest.mark.extended
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(3600)]
+
+#: Each wait only stops a hang.
+WAIT_SECONDS = 600
+PATIENT = Patience(timeout_seconds=WAIT_SECONDS)
 
 OLD_WORKER = """
 from raftq import Worker, outbox
@@ -39,7 +43,7 @@ def export(row: int) -> int:
 
 
 def declare(urls: list[str], queue: str = "exports"):
-    @Worker(urls).task(name="export", queue=queue, result_seconds=3600)
+    @Worker(urls, patience=PATIENT).task(name="export", queue=queue, result_seconds=3600)
     def export(row: int) -> int:
         raise AssertionError("only the old worker runs jobs")
 
@@ -49,7 +53,7 @@ def declare(urls: list[str], queue: str = "exports"):
 def answer(export, name: object, wait_seconds: float = 0) -> object:
     """Return the result of the job with this external id, or "unknown"."""
     try:
-        return export.job_by_external_id(name, wait_seconds=wait_seconds).result(wait_seconds=60)
+        return export.job_by_external_id(name, wait_seconds=wait_seconds).result(wait_seconds=WAIT_SECONDS)
     except NotFound:
         return "unknown"
 
@@ -70,7 +74,7 @@ def old_worker(old: Installation, urls: list[str]) -> Iterator[None]:
 
 def load(export, ended: threading.Event, answers: dict[int, object]) -> None:
     for row in itertools.count(1):
-        assert export.using(external_id=row).enqueue(row).result(wait_seconds=60) == -row
+        assert export.using(external_id=row).enqueue(row).result(wait_seconds=WAIT_SECONDS) == -row
         answers[row] = answer(export, row)
         if ended.wait(0.02):
             return
@@ -83,23 +87,23 @@ def upgrade_and_fail_over(export, nodes: Nodes, new: Installation) -> list[int]:
 
     def wait_for_named_jobs() -> None:
         count_min = len(answers) + 5
-        wait_until(lambda: loading.done() or len(answers) >= count_min, 120, "jobs that are known by their ids")
+        wait_until(lambda: loading.done() or len(answers) >= count_min, WAIT_SECONDS, "jobs with known ids")
 
     with ThreadPoolExecutor() as threads:
         loading = threads.submit(load, export, ended, answers)
         try:
-            wait_until(lambda: answers or loading.done(), 120, "a job on the old nodes")
+            wait_until(lambda: answers or loading.done(), WAIT_SECONDS, "a job on the old nodes")
             for node in NODES:
                 nodes.stop(node)
                 nodes.start(node, new)
-                nodes.wait_until_ready()
+                nodes.wait_until_ready(WAIT_SECONDS)
             wait_for_named_jobs()
 
             leader = nodes.leader()
             nodes.kill(leader)
             wait_for_named_jobs()
             nodes.start(leader, new)
-            nodes.wait_until_ready()
+            nodes.wait_until_ready(WAIT_SECONDS)
         finally:
             ended.set()
         loading.result()
@@ -119,13 +123,13 @@ def send_snapshot(client: Client, export, nodes: Nodes, new: Installation) -> No
         client.queue("ballast").enqueue(body)
         client.purge_queue("ballast")
     nodes.start(follower, new)
-    nodes.wait_until_ready()
+    nodes.wait_until_ready(WAIT_SECONDS)
 
     url = nodes.urls[follower]
     installed = re.compile(r"^raftq_snapshots_installed_total [1-9]", re.MULTILINE)
-    wait_until(lambda: installed.search(ask("GET", f"{url}/metrics").text), 120, "the snapshot")
+    wait_until(lambda: installed.search(ask("GET", f"{url}/metrics").text), WAIT_SECONDS, "the snapshot")
     lookup = f"{url}/v1/queues/exports/jobs/external?external_id=missed&consistency=stale"
-    wait_until(lambda: ask("GET", lookup).json().get("id") == job.id, 120, "the name on the follower")
+    wait_until(lambda: ask("GET", lookup).json().get("id") == job.id, WAIT_SECONDS, "the name on the follower")
 
 
 def repair(client: Client, urls: list[str], new: Installation) -> None:
@@ -147,16 +151,16 @@ def test_external_ids_survive_the_life_of_a_cluster(old: Installation, tmp_path:
     with closing(Nodes(tmp_path, ["--archive-seconds=3600"])) as nodes:
         for node in NODES:
             nodes.start(node, old)
-        nodes.wait_until_ready()
+        nodes.wait_until_ready(WAIT_SECONDS)
         urls = list(nodes.urls.values())
         export = declare(urls)
 
-        with Client(urls) as client, old_worker(old, urls):
+        with Client(urls, patience=PATIENT) as client, old_worker(old, urls):
             client.define_queue("exports", {"result_seconds": 3600})
             known = upgrade_and_fail_over(export, nodes, new)
-            with closing(sqlite3.connect(old.folder / "shop.db", timeout=60)) as db, db:
+            with closing(sqlite3.connect(old.folder / "shop.db", timeout=WAIT_SECONDS)) as db, db:
                 outbox.enqueue(db, export.using(external_id="relayed").message(7))
-            assert answer(export, "relayed", wait_seconds=60) == -7
+            assert answer(export, "relayed", wait_seconds=WAIT_SECONDS) == -7
 
             send_snapshot(client, export, nodes, new)
             repair(client, urls, new)

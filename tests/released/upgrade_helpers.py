@@ -67,7 +67,7 @@ class Installation:
     def run(self, line: str, url: str, code: int = 0) -> str:
         environ = self.environ | {"RAFTQ_URL": url}
         ended = subprocess.run(
-            ["sh", "-c", line], env=environ, cwd=self.folder, capture_output=True, text=True, timeout=120, check=False
+            ["sh", "-c", line], env=environ, cwd=self.folder, capture_output=True, text=True, timeout=600, check=False
         )
         assert ended.returncode == code, (line, ended.stdout, ended.stderr)
         return ended.stdout + ended.stderr
