@@ -84,7 +84,8 @@ def main() -> int:
     print(f"Running {', '.join(named)}. Left out: slow tests, and tests that import a change indirectly.", flush=True)
     failed = pytest(*sorted(changed)) if changed else 0
     if others - changed and not failed:
-        failed = pytest("--tier=quick,sweep", *(f"--ignore={name}" for name in changed), *sorted(others - changed))
+        ignored = [f"--ignore={name}" for name in changed]
+        failed = pytest("--tier=quick,sweep,generated", *ignored, *sorted(others - changed))
     return failed
 
 

@@ -7,12 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.tiers import TIERS
+from tests.tiers import TIERS, tiers_in
 
 ROOT = Path(__file__).parents[1]
-MIXED = """
-import pytest
-pytestmark = pytest.mark.sweep
+# No line of this file may begin like the mark of a whole file.
+MIXED = """import pytest\npytestmark = pytest.mark.sweep
 
 def test_of_file(): pass
 
@@ -54,6 +53,37 @@ def test_two_tiers_in_one_place_and_an_unknown_tier_are_refused(tmp_path):
 
     assert "has the tiers quick and slow" in run(tmp_path, contradiction).stderr
     assert "there is no tier slwo" in run(tmp_path, MIXED, "--tier=slwo").stderr
+
+
+@pytest.mark.slow
+def test_a_file_without_a_test_of_the_chosen_tiers_is_not_imported(tmp_path):
+    (tmp_path / "test_other.py").write_text("import pytest\npytestmark = pytest.mark.extended\nraise KeyError")
+
+    assert run(tmp_path, MIXED, "--tier=quick,sweep").returncode == 0
+    assert "KeyError" in run(tmp_path, MIXED, "--tier=extended").stdout
+
+
+@pytest.mark.slow
+def test_a_tier_that_the_text_of_its_file_does_not_show_is_refused(tmp_path):
+    hidden = "import pytest\n@getattr(pytest.mark, 'slow')\ndef test_hidden(): pass"
+
+    assert "--tier=slow would miss test_it.py::test_hidden" in run(tmp_path, hidden, "--tier=quick").stderr
+
+
+@pytest.mark.parametrize(
+    ("lines", "tiers"),
+    [
+        (["def test_it(): pass"], {"quick"}),
+        (["@pytest.mark.slow"], {"quick", "slow"}),
+        (["pytestmark = pytest.mark.skip", "@pytest.mark.slow"], {"quick", "slow"}),
+        (["pytestmark = pytest.mark.sweep"], {"sweep"}),
+        (["pytestmark = pytest.mark.sweep", "@pytest.mark.quick"], {"quick", "sweep"}),
+        (["pytestmark = [", "    pytest.mark.skip,", "    pytest.mark.slow,", "]"], {"slow"}),
+        (["pytestmark = [", "    pytest.mark.skip,", "]", "@pytest.mark.slow"], {"quick", "slow"}),
+    ],
+)
+def test_the_text_of_a_file_shows_its_tiers(lines, tiers):
+    assert tiers_in("\n".join(lines)) == tiers
 
 
 def test_a_target_of_make_runs_each_tier():

@@ -1,14 +1,20 @@
 """A pytest plugin: each test has exactly one tier, and `--tier=slow,sweep` selects tests by it.
 
 The tier is the mark that is closest to the test: that of its parameter, its function, or its file. A test without one
-is quick. Nothing outside the test's file decides.
+is quick. Nothing outside the test's file decides. So a file's text shows which tiers it can have, and a run imports
+only the files of its own tiers.
 """
+
+import re
+from functools import cache
+from pathlib import Path
 
 import pytest
 
 TIERS = {
-    "quick": "part of make test. It is the default: as a mark, it also allows over a second of CPU time",
-    "sweep": "one of many quick tests that together cost too much for make test: make test SUITE=slow",
+    "quick": "part of make test. It is the default: as a mark, it keeps a costly test there",
+    "sweep": "one of many quick tests that together cost too much for make test: make test SUITE=sweep",
+    "generated": "compares a generated file with its source: make check",
     "slow": "starts a cluster, or needs over a second of CPU time: make test SUITE=slow",
     "extended": "slow, and not required for every change: make test SUITE=extended",
     "bench": "a small benchmark: make test SUITE=bench",
@@ -20,6 +26,21 @@ TIERS = {
 }
 #: These tests start daemons as root, so they run only if `--tier` names them.
 _ON_REQUEST = ("docker", "drill")
+
+_MARK = re.compile(rf"\bmark\.({'|'.join(TIERS)})\b")
+_MARKS_OF_FILE = re.compile(r"^pytestmark = (?:\[$.*?^\]|[^\n]*)", re.MULTILINE | re.DOTALL)
+
+
+def tiers_in(source: str) -> set[str]:
+    """Return the tiers that the tests of a file with this text can have."""
+    has_tier_of_file = any(_MARK.search(marks) for marks in _MARKS_OF_FILE.findall(source))
+    return set(_MARK.findall(source)) | (set() if has_tier_of_file else {"quick"})
+
+
+@cache
+def _tiers_in_file(path: Path) -> set[str]:
+    source = path.read_text(encoding="utf-8")
+    return tiers_in(source) if "def test" in source or path.match("test_*.py") else set()
 
 
 def tier_of(item: pytest.Item) -> str:
@@ -51,12 +72,22 @@ def _chosen(config: pytest.Config) -> set[str]:
     return set(filter(None, config.getoption("tier").split(",")))
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    chosen = _chosen(config)
+    is_module = collection_path.suffix == ".py" and collection_path.name != "__init__.py"
+    if chosen and is_module and chosen.isdisjoint(_tiers_in_file(collection_path)):
+        return True
+    return None  # False would override `--ignore`
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     chosen = _chosen(config)
     selected = []
     deselected = []
     for item in items:
         tier = tier_of(item)
+        if tier not in _tiers_in_file(item.path):
+            raise pytest.UsageError(f"--tier={tier} would miss {item.nodeid}: write pytest.mark.{tier} in its file")
         if tier in _ON_REQUEST and not chosen:
             item.add_marker(pytest.mark.skip(reason=TIERS[tier]))
         (selected if tier in chosen or not chosen else deselected).append(item)

@@ -8,6 +8,8 @@ import textwrap
 from importlib import import_module
 from typing import Any
 
+import pytest
+
 from docs.site.public_names import ENTRY, data_types, members
 from tests.docs.blocks import ROOT
 from tools import python_api_page
@@ -30,6 +32,7 @@ def test_every_exported_name_is_listed() -> None:
     assert {f"{module}.{name}" for module in modules for name in import_module(module).__all__} - set(LISTED) == set()
 
 
+@pytest.mark.generated
 def test_the_page_is_up_to_date() -> None:
     page = PAGE.read_text(encoding="utf-8")
     assert python_api_page.generate(page) == page, "run `make docs`"

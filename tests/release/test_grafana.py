@@ -48,6 +48,7 @@ DASHBOARD = ROOT / "deploy" / "grafana" / "raftq.json"
 VARIABLES = {"cluster": "", "queues_job": "raftq-queues", "queue": ".+", "__rate_interval": "5s"}
 
 
+@pytest.mark.generated
 def test_the_file_is_what_the_sdk_builds():
     from tools.grafana_dashboard import generate
 

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
-import pytest
 
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import CONFIGURATION, NO_OP, Journal
@@ -25,11 +24,8 @@ from tests.storage.data_folders import SmallSegments, save
 
 Message = dict[str, Any]
 
-#: Seeds of random faults: only the first is in `make test`. RAFTQ_SEEDS sets how many there are.
-SEEDS = [
-    pytest.param(seed, marks=[pytest.mark.slow] if seed else [])
-    for seed in range(int(os.environ.get("RAFTQ_SEEDS", "12")))
-]
+#: Seeds of random faults. RAFTQ_SEEDS sets how many there are.
+SEEDS = range(int(os.environ.get("RAFTQ_SEEDS", "12")))
 
 
 #: Key of the configuration at the applied index, in the meta table.

@@ -7,7 +7,7 @@ import pytest
 from tools.command_table import MARK, PAGE, commands_table
 from tools.docs_tables import replace_table
 
-pytestmark = pytest.mark.sweep
+pytestmark = pytest.mark.generated
 
 
 def test_the_table_of_commands_is_up_to_date() -> None:

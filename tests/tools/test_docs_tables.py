@@ -6,7 +6,7 @@ import pytest
 
 from tools.docs_tables import TABLES, render, replace_table
 
-pytestmark = pytest.mark.sweep
+pytestmark = pytest.mark.generated
 
 DOCS = Path(__file__).parents[2] / "docs"
 

@@ -6,7 +6,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.sync import Client
 from tools import sync_client_generator as generator
 
-pytestmark = pytest.mark.sweep
+pytestmark = pytest.mark.generated
 
 
 def test_the_generated_file_is_up_to_date() -> None:
