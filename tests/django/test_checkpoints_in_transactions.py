@@ -128,7 +128,7 @@ def test_no_call_is_repeated_and_no_job_succeeds_without_its_rows(bank, steps):
 def test_a_rollback_to_a_manual_savepoint_counts(bank):
     def fulfil():
         with transaction.atomic():
-            savepoint = transaction.savepoint_create()
+            savepoint = transaction.get_connection().savepoint()
             checkpoint("book", bank.book)
             transaction.savepoint_rollback(savepoint)
 

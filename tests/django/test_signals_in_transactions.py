@@ -154,7 +154,7 @@ def test_an_invalid_signal_raises_at_the_call(app, arguments):
 def test_a_rollback_to_a_manual_savepoint_drops_the_signal(app):
     with transaction.atomic():
         app.settle.signal("kept")
-        savepoint = transaction.savepoint_create()
+        savepoint = transaction.get_connection().savepoint()
         app.settle.signal("dropped")
         transaction.savepoint_rollback(savepoint)
     assert list(app.sent()) == ["kept"]
