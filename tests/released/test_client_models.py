@@ -19,6 +19,7 @@ RESPONSES: dict[str, Any] = {model.__name__: response for model, response, _ in 
     "Cancelled": shown.CancelResponse,
     "ChainStep": ChainStep,
     "Changed": shown.RemoveNodeResponse,
+    "FailedPart": shown.FailedPart,
     "Job": shown.MessageStatus,
     "Jobs": shown.JobList,
     "Leased": shown.LeaseResponse,

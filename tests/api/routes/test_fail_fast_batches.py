@@ -76,6 +76,9 @@ async def test_a_close_reports_a_failure_that_the_node_did_not_know_before(
 
 @pytest.mark.machine_version(versions.FAIL_FAST_BATCHES - 1)
 async def test_the_value_is_refused_until_every_node_supports_it(client: Client) -> None:
+    """No command is newer than the lowest version. So lower that, to test how the API refuses a newer command."""
+    client.node.api.shared.version = versions.FAIL_FAST_BATCHES - 1
+
     refused = await client("PUT", BATCH, DEFINITION)
     assert (refused.status, refused.json["reason"]) == (409, "version")
     assert (await client("GET", BATCH)).status == 404
