@@ -93,3 +93,18 @@ async def test_a_follower_gives_the_response_of_the_leader(serve: Serve) -> None
     assert found == (await leader("GET", "/v1/cluster/restarts")).json
     follower.node.follow(None)
     assert (await follower("GET", "/v1/cluster/restarts", headers=headers)).status == 503
+
+
+async def test_restarts_are_checked_across_releases(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A rolling upgrade needs this check most, and a follower cannot compute it."""
+    follower = await serve()
+    leader = await serve()
+    follower.node.follow(leader.node.url, leader.node)
+    assert await leader.node.api.on_peer_request("restarts-0.18", b"")
+
+    async def leader_of_another_release(_node: str, name: str, data: bytes, _seconds: float) -> bytes:
+        assert name == "restarts"
+        return await leader.node.api.on_peer_request(name, data)
+
+    monkeypatch.setattr(follower.replica, "call_peer", leader_of_another_release)
+    assert (await follower("GET", "/v1/cluster/restarts", headers={"Raftq-Forward": "proxy"})).status == 200
