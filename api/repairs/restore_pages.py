@@ -1,8 +1,7 @@
 """Finds the pages that earlier runs of a restore have enqueued, in the target's cached replies.
 
-A restore without identities recognizes only its own pages, by the request id `{id}-{position}-{suffix}`. The suffix is
-normally the number of the target, which a purge changes. Releases up to 0.9.0 chose other suffixes, so a second run
-asks for it.
+A page has the request id `{id}-identified-{random}`. Releases up to 0.18.0 could also send pages without identities,
+as `{id}-{position}-{suffix}`. Their replies last for 7 days, and show that a second run would double messages.
 """
 
 from typing import Final
@@ -23,32 +22,28 @@ def describe(view: View, key: str, restore_id: str) -> tuple[RestoreTarget, set[
     if view.settings(key) is None:
         return RestoreTarget([], "", False, []), set()
     keys = [f"{key}.{index}" for index in range(view.partitions(key) or 0)] or [key]
-    earlier = {name: _earlier_suffixes(view, name, restore_id) for name in dict.fromkeys([*keys, key])}
-    partitions = []
-    for name in keys:
-        number, next_sequence = map(int, (view.peek(name, "any", 1, END)[1] or "").split("-"))
-        suffixes = [suffix for suffix, numbers in earlier[name].items() if number in numbers]
-        partitions.append(RestorePartition(number, next_sequence, _latest(suffixes, str(number))))
-    suffix = partitions[0].suffix
-    if keys != [key]:  # these pages have messages of several partitions, so the purge of one must not change their ids
-        live = {partition.number for partition in partitions}
-        suffixes = [suffix for suffix, numbers in earlier[key].items() if numbers & live]
-        suffix = _latest(suffixes or [*earlier[key]], str(partitions[0].number))
-    filled = {number for found in earlier.values() for numbers in found.values() for number in numbers}
-    for name in earlier:
+    partitions = [_describe_partition(view, name) for name in keys]
+
+    names = dict.fromkeys([*keys, key])
+    filled = {number for name in names for number in _filled_by_first_pages(view, name, restore_id)}
+    for name in names:
         filled = filled or _filled_with_identities(view, name, restore_id)
-    return RestoreTarget(partitions, suffix, bool(filled), []), filled
+    return RestoreTarget(partitions, partitions[0].suffix, bool(filled), []), filled
 
 
-def _earlier_suffixes(view: View, key: str, restore_id: str) -> dict[str, set[int]]:
-    """Return the suffixes of earlier requests, with the numbers of the queues that got their messages."""
-    found: dict[str, set[int]] = {}
+def _describe_partition(view: View, key: str) -> RestorePartition:
+    number, next_sequence = map(int, (view.peek(key, "any", 1, END)[1] or "").split("-"))
+    return RestorePartition(number, next_sequence, str(number))
+
+
+def _filled_by_first_pages(view: View, key: str, restore_id: str) -> set[int]:
+    """Return the numbers of the queues that have got messages from the first few earlier requests."""
+    numbers: set[int] = set()
     for request_id, reply in view.cached_enqueues(key, f"{restore_id}-", _REQUESTS_MAX):
-        numbers = found.setdefault(request_id.rpartition("-")[2], set())
-        # A page without identities counts even if it has stored nothing, because the next run must use its suffix.
+        # A page without identities counts even if it has stored nothing, because a later page may have.
         always_counts = reply.queue_numbers is None and copies.WITH_IDENTITIES not in request_id
         numbers |= {reply.queue_number} if always_counts else _new_in(reply.messages())
-    return found
+    return numbers
 
 
 def _filled_with_identities(view: View, key: str, restore_id: str) -> set[int]:
@@ -64,10 +59,6 @@ def _filled_with_identities(view: View, key: str, restore_id: str) -> set[int]:
 
 def _new_in(messages: list[tuple[int, int, int, bool]]) -> set[int]:
     return {number for number, _, _, is_duplicate in messages if not is_duplicate}
-
-
-def _latest(suffixes: list[str], default: str) -> str:
-    return max(suffixes, key=lambda suffix: (len(suffix), suffix), default=default)
 
 
 def has_enqueued(view: View, key: str, restore_id: str) -> bool:

@@ -37,7 +37,7 @@ class RestoreRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     #: Go on although messages of an earlier run may have run before the queue was purged or deleted, or have come
     #: from another backup of the old site.
     again: bool = False
-    #: For a client that can send identities. `repeat` is like `begin`, but gives the copies new identities unless an
+    #: The default is `begin`. `repeat` is like `begin`, but gives the copies new identities unless an
     #: earlier run is unfinished. `end` follows the last copy, and is refused if the queue was emptied meanwhile.
     stage: Literal["begin", "repeat", "end"] | None = None
     #: The id of the backup's cluster, and the uuids of its members' data folders. Two backups are of one cluster if
@@ -48,7 +48,7 @@ class RestoreRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     sends_repair: bool = False
     #: Whether this run has created the queue. If it is given, the response has `created`.
     created: bool | None = None
-    #: Only look up these copies, and change nothing. It needs `admin`. The response then has `found`.
+    #: Only look up these copies, and change nothing. The response then has `found`.
     find: Annotated[list[CopyQuery], Meta(max_length=LOOKUP_COPIES_MAX)] = []
     #: Like `find`, but ask whether a restore would leave out these copies.
     check: Annotated[list[CopyCheck], Meta(max_length=LOOKUP_COPIES_MAX)] = []
@@ -60,7 +60,7 @@ class RestorePartition(ResponseStruct):
     #: The first part of its message ids, and the last part of the next id.
     number: Count
     next_sequence: Count
-    #: The end of the request ids of its pages.
+    #: `number` as a text.
     suffix: str
 
 
@@ -69,17 +69,17 @@ class RestoreTarget(ResponseStruct):
 
     #: The partitions, or the queue itself. Empty if the queue does not exist, and in the response to a lookup.
     partitions: list[RestorePartition]
-    #: The end of the request ids of pages that are sent to the queue's own name.
+    #: The `suffix` of the first partition, or "".
     suffix: str
     #: true if an earlier run has enqueued messages.
     continues: bool
     warnings: list[str]
-    #: Only if the copies may carry identities: "" or a text from which to derive new identities, and this cluster's id.
+    #: If a run begins: "" or a text from which to derive new identities, and this cluster's id.
     salt: str | UnsetType = UNSET
     cluster_id: str | UnsetType = UNSET
     #: With `salt`: the name of the backup's cluster in identities. It is `cluster_id` only for this cluster's backups.
     scope: str | UnsetType = UNSET
-    #: With `salt`, if the request has `sends_repair`: whether all nodes support copies with `repair`.
+    #: With `salt`, if the request has `sends_repair`: always true.
     takes_repair: bool | UnsetType = UNSET
     #: If the request has `created`: whether a run of this restore is known to have created the queue.
     created: bool | UnsetType = UNSET

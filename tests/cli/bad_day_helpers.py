@@ -21,6 +21,7 @@ from raftq.queues import message_format
 from raftq.queues.features import queue_moves
 from raftq.queues.reads import END
 from raftq.replication.replica import OutcomeUnknown
+from tests.cli.queue_copy_helpers import restore_without_identities
 from tests.cli.restore_queue_helpers import BACKUP
 from tests.cli.stranded_messages_helpers import recovery
 
@@ -112,7 +113,8 @@ class BadDay:
         doubled = [body for body, count in (present + self.finished).items() if count > 1]
         assert not doubled, f"{doubled} are doubled: {ended}"
         if ended.code == Exit.REFUSED and "--again" in ended.error:
-            assert self.was_emptied, ended
+            meets_unidentified_copies = self.is_legacy and "without identities" in ended.error
+            assert self.was_emptied or meets_unidentified_copies, ended
             assert self.has_other_causes or self.is_legacy, f"nothing has run: {ended}"
             ended = await self.site.raftq(*self.command, "--json", "--again")
             assert ended.code == 0, ended
@@ -192,7 +194,7 @@ class BadDay:
 
     @contextmanager
     def _as_released_nodes(self, is_released):
-        """Store what a repair by 0.9.0 stored: no mark, and no record of a restore's beginning."""
+        """Store what a repair by 0.9.0 stored: no mark, no identities, and no record of a restore's beginning."""
 
         async def never(*_):
             return False
@@ -209,12 +211,14 @@ class BadDay:
                 page = await client.peek(name, state="any", limit=1, cursor=END)
                 number, _, next_sequence = page.cursor.partition("-")
                 partitions.append({"number": int(number), "next_sequence": int(next_sequence), "suffix": number})
-            return {"partitions": partitions, "suffix": partitions[0]["suffix"], "continues": False, "warnings": []}
+            suffix = partitions[0]["suffix"]
+            return {"partitions": partitions, "suffix": suffix, "continues": False, "warnings": [], "salt": ""}
 
         with self.monkeypatch.context() as patch:
             if is_released:
                 self.story.append("by 0.9.0")
                 patch.setattr(Target, "must_start_again", never)
+                restore_without_identities(patch)
                 patch.setattr(AsyncClient, "begin_restore", begin_without_record)
             yield
 

@@ -1,16 +1,22 @@
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import nullcontext
 from typing import Any
 
+import msgspec
 import pytest
 
+from raftq.api.repairs.page_sender import Outgoing, PageSender
+from raftq.api.repairs.queue_copy import message_fields
+from raftq.api.routes.messages.copies import CopyResult
 from raftq.cli.backups import restore_queue
 from raftq.cli.backups.provenance import Provenance
 from raftq.client.client import AsyncClient
+from raftq.client.errors import Refused
 from raftq.client.models import NewMessage
 from raftq.queues import message_format
-from raftq.queues.features.queue_export import QueueCopy
+from raftq.queues.features.copy_records import KEEP_MS
+from raftq.queues.features.queue_export import MessageCopy, QueueCopy
 from raftq.queues.machine import Machine
 from raftq.storage.memory_transaction import MemoryTxn
 from tests.cli.conftest import Ended, Raftq
@@ -62,10 +68,46 @@ class Scene:
         return [one.id for one in (await self.client.enqueue("jobs", messages)).messages]
 
 
-def as_command_of_0_10(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let restores send no identities, as the command of 0.10.0 did."""
+class _UnidentifiedPages:
+    """Sends copies without identities, under request ids that are derived from the position of each page."""
+
+    def __init__(self, client, target, source_name, report, restore_id, _provenance, kind) -> None:
+        self._client = client
+        self._source_name = source_name
+        self._report = report
+        self._restore_id = restore_id
+        self._suffix = target.state.suffix
+        self._kept_keys = target.kept_keys._replace(plain_dedup_ids=kind == "stranded")
+        self._position = 0
+
+    def fields(self, copy: MessageCopy) -> dict[str, Any]:
+        return message_fields(copy, time.time() * 1000, self._kept_keys)
+
+    async def send(self, outgoing: Sequence[Outgoing | None]) -> None:
+        request_id = f"{self._restore_id}-{self._position}-{self._suffix}"
+        self._position += len(outgoing)
+        await PageSender(self._enqueue, Refused, self._report).send(outgoing, request_id)
+
+    async def finish(self) -> None:
+        """Such a restore has never reported its end."""
+
+    async def _enqueue(self, queue: str, copies: list[dict[str, Any]], request_id: str) -> list[CopyResult]:
+        results = await self._client.enqueue_copies(
+            queue, copies, source=self._source_name, request_id=request_id, request_seconds=KEEP_MS / 1000
+        )
+        return msgspec.convert(results, list[CopyResult])
+
+
+def restore_without_identities(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let restores store what releases up to 0.18.0 could: a run without a salt, and copies without identities."""
     begin = AsyncClient.begin_restore
-    monkeypatch.setattr(AsyncClient, "begin_restore", lambda *arguments, again, **_: begin(*arguments, again=again))
+
+    async def begin_with_salt(*arguments: Any, **options: Any) -> dict[str, Any]:
+        return await begin(*arguments, **options) | {"salt": ""}
+
+    monkeypatch.setattr("raftq.api.repairs.restores._Beginning._choose_salt", lambda *_: None)
+    monkeypatch.setattr(AsyncClient, "begin_restore", begin_with_salt)
+    monkeypatch.setattr("raftq.cli.backups.queue_copy.IdentifiedPages", _UnidentifiedPages)
 
 
 @pytest.fixture

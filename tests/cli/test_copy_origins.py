@@ -22,13 +22,11 @@ from raftq.replication.raft.membership import Configuration, Member, Memberships
 from raftq.replication.replica import DiskReserve
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
-from tests.cli.queue_copy_helpers import BACKUP, as_command_of_0_10, scene  # noqa: F401 - a fixture
+from tests.cli.queue_copy_helpers import BACKUP, restore_without_identities, scene  # noqa: F401 - a fixture
 from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
 from tests.storage.helpers import MADE
 
 pytestmark = pytest.mark.sweep
-
-BEFORE_ORIGINS = pytest.mark.machine_version(versions.COPY_ORIGINS - 1)
 
 
 def bodies(site):
@@ -214,33 +212,41 @@ async def test_a_backup_of_another_cluster_replaces_nothing_and_gives_way_to_not
     assert (await scene.restore("--add"), scene.bodies()) == ({"replace_key": 1}, [b"2", b"1"])
 
 
-@BEFORE_ORIGINS
-async def test_a_restore_that_began_before_the_upgrade_is_continued(scene, monkeypatch):
-    await scene.enqueue(NewMessage(body=1), NewMessage(body=2, replace_key="price"))
-    await scene.lose()
-    await scene.enqueue(NewMessage(body=3, replace_key="price"))
-    enqueue_copies = AsyncClient.enqueue_copies
-
-    async def enqueue_first(client, queue, copies, **options):
-        """The old release has left the replaced message out of its command."""
-        return await enqueue_copies(client, queue, copies[:1], **options)
-
-    with monkeypatch.context() as patch:
-        as_command_of_0_10(patch)
-        patch.setattr(AsyncClient, "enqueue_copies", enqueue_first)
-        await scene.restore("--add")
-    scene.apply(SetVersion(versions.VERSION_MAX))
-    assert ((await scene.run("--add", "--json")).json["restored_before"], scene.bodies()) == (1, [b"3", b"1"])
-
-
-async def test_an_older_command_does_not_double_a_restore_with_identities(scene, monkeypatch):
+@pytest.mark.parametrize("partitions", [None, 2])
+async def test_a_restore_without_identities_is_repeated_only_with_again(scene, monkeypatch, partitions):
     await scene.enqueue(NewMessage(body=1))
     await scene.lose()
-    await scene.restore()
+    await scene.client.define_queue("jobs", {"partitions": partitions})
+    with monkeypatch.context() as patch:
+        restore_without_identities(patch)
+        await scene.restore("--add")
 
-    as_command_of_0_10(monkeypatch)
     ended = await scene.run("--add")
-    assert (ended.code, "would add them twice" in ended.error, scene.bodies()) == (Exit.REFUSED, True, [b"1"])
+    assert (ended.code, "add --again" in ended.error, scene.bodies()) == (Exit.REFUSED, True, [b"1"])
+
+    ended = await scene.run("--add", "--again")
+    assert (ended.code, "may run twice" in ended.error, scene.bodies()) == (0, True, [b"1", b"1"])
+
+    await scene.restore("--add")
+    assert scene.bodies() == [b"1", b"1"]
+
+
+@pytest.mark.parametrize("continues", [False, True])
+async def test_a_restore_stops_if_a_node_of_0_18_expects_no_identities(scene, monkeypatch, continues):
+    begin = AsyncClient.begin_restore
+
+    async def begin_without_salt(*arguments, **options):
+        response = await begin(*arguments, **options)
+        return {name: response[name] for name in ("partitions", "suffix", "warnings")} | {"continues": continues}
+
+    await scene.enqueue(NewMessage(body=1))
+    scene.back_up()
+    await scene.client.purge_queue("jobs")
+    monkeypatch.setattr(AsyncClient, "begin_restore", begin_without_salt)
+
+    ended = await scene.run("--add")
+    assert (ended.code, "token with admin" in ended.error, scene.bodies()) == (Exit.REFUSED, True, [])
+    assert ("command of 0.18.0" in ended.error) == continues
 
 
 @pytest.mark.parametrize("folder", [each for each in MADE if (each / "backup.raftq").exists()], ids=lambda f: f.name)
@@ -380,7 +386,7 @@ def before_upgrade(monkeypatch):
 
 async def restore_as_0_10(site, *options):
     with pytest.MonkeyPatch.context() as patch:
-        as_command_of_0_10(patch)
+        restore_without_identities(patch)
         await site.repair("restore", *options)
 
 

@@ -25,18 +25,11 @@ from raftq.replication.entries import Clocks
 from raftq.replication.replica import NotLeader
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
-from tests.cli.queue_copy_helpers import as_command_of_0_10
 from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
 from tests.cli.restore_queue_helpers import BACKUP
 from tests.queues.conftest import Driver
 
 pytestmark = pytest.mark.sweep
-
-
-@pytest.fixture(params=["identified", "positional"])
-def pages(request, monkeypatch):
-    if request.param == "positional":
-        as_command_of_0_10(monkeypatch)
 
 
 @pytest.fixture
@@ -82,7 +75,6 @@ async def repair_into_other(site, tool):
     return ended
 
 
-@pytest.mark.usefixtures("pages")
 async def test_a_restore_does_not_drop_a_lost_job_as_a_duplicate_of_itself(site):
     await send(site, 1, dedup_id="a")
     site.back_up()
@@ -192,7 +184,6 @@ async def test_a_restore_brings_back_what_an_unmarked_one_has_dropped_and_double
     assert bodies(site) == [2, 1]
 
 
-@pytest.mark.usefixtures("pages")
 async def test_a_restore_into_another_queue_removes_no_message_of_a_producer(site):
     await send(site, 1, "other", replace_key="price")
     site.replica.later(1)
@@ -442,7 +433,6 @@ async def test_a_restore_that_has_added_only_to_its_last_page_is_an_earlier_run(
     assert "add --again" in (await site.repair("restore")).error
 
 
-@pytest.mark.usefixtures("pages")
 @pytest.mark.parametrize("event", ["deleted one", "rejected all", "purged"])
 async def test_a_restore_warns_only_if_it_may_double_originals(site, event):
     ids = [await site.send() for _ in range(2)]

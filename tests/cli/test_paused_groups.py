@@ -9,10 +9,7 @@ import msgspec
 import pytest
 
 from raftq import NewMessage
-from raftq.api.http.request_schemas import Schema
-from raftq.api.request.context import RequestContext
 from raftq.cli.backups.identified_pages import IdentifiedPages
-from raftq.queues import versions
 from raftq.queues.archive import recorder
 from raftq.queues.features import queue_moves
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
@@ -194,19 +191,6 @@ async def test_stranded_messages_bring_only_the_pauses_that_this_cluster_has_nev
     assert await drain(site, "jobs") == ["resumed here"]
 
 
-@pytest.fixture
-def before_moved_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tests.api.archive.conftest.VERSION_MAX", versions.MOVED_GROUP_PAUSES - 1)
-
-
-@pytest.mark.usefixtures("before_moved_pauses")
-async def test_during_an_upgrade_a_move_says_that_it_leaves_out_pauses(site: Site) -> None:
-    await hold_suspect(site)
-
-    assert "pauses of groups may be left out" in (await site.repair("move")).out
-    assert await drain(site, "new") == ["free", "suspect"]
-
-
 async def test_a_move_names_the_groups_that_it_pauses_and_how_to_resume_them_in_both_queues(site: Site) -> None:
     await hold_suspect(site)
     assert (await site.repair("move", "--json")).json["paused_groups"] == ["suspect"]
@@ -266,24 +250,6 @@ async def test_after_a_full_restore_add_pauses_exactly_the_groups_that_get_a_cop
 
     await site.repair("restore")
     assert site.replica.stale().held_groups("default/jobs") == {group for group, _ in lost}
-
-
-async def test_a_node_that_cannot_tell_which_copies_it_takes_gets_all_pauses(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    older_request = msgspec.defstruct("Older", [("id", str)], forbid_unknown_fields=True)
-    decode = RequestContext.decode
-
-    async def decode_as_older_node(ctx: RequestContext, schema: Schema):
-        request = await decode(ctx, schema)
-        return await decode(ctx, Schema(older_request)) if getattr(request, "check", None) else request
-
-    monkeypatch.setattr(RequestContext, "decode", decode_as_older_node)
-    await hold_suspect(site)
-    await site.client.define_queue("new", LIMITED)
-
-    assert (await fill_other_queue(site, "restore", "new")).code == 0
-    assert await drain(site, "new") == ["free"]
 
 
 async def test_a_continued_restore_names_the_group_that_its_first_run_has_paused(site, monkeypatch) -> None:

@@ -4,7 +4,6 @@
 
 import signal
 import time
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -13,11 +12,9 @@ import pytest
 from raftq.api.repairs import queue_copy
 from raftq.api.routes.messages import copies
 from raftq.cli.backups.queue_copy import QueueCopier
-from raftq.client.client import AsyncClient
-from raftq.client.errors import Forbidden, Refused
+from raftq.client.errors import Refused
 from raftq.client.models import NewMessage, NextMessage
 from raftq.node.exit_codes import Exit
-from raftq.node.offline.restore import verify_backup
 from raftq.queues import message_format
 from raftq.queues.commands import (
     CancelBatch,
@@ -46,7 +43,6 @@ from tests.cli.queue_copy_helpers import (  # noqa: F401 - fixtures
     JOBS,
     PROVENANCE,
     Scene,
-    as_command_of_0_10,
     scene,
 )
 
@@ -322,9 +318,9 @@ async def test_an_existing_queue_keeps_its_newer_messages_settings_and_notes(sce
     assert (scene.bodies(), scene.copy().metadata) == ([b"3", b"2", b"2"], {"tag.team": "blue"})
 
 
-@pytest.mark.parametrize(("partitions", "may_read"), [(None, True), (2, True), (None, False)])
+@pytest.mark.parametrize("partitions", [None, 2])
 async def test_a_continued_restore_counts_only_the_messages_that_it_adds(
-    scene: Scene, monkeypatch: pytest.MonkeyPatch, partitions: int | None, may_read: bool
+    scene: Scene, monkeypatch: pytest.MonkeyPatch, partitions: int | None
 ) -> None:
     await scene.enqueue(*[NewMessage(body=at) for at in range(5)])
     await scene.lose()
@@ -332,16 +328,10 @@ async def test_a_continued_restore_counts_only_the_messages_that_it_adds(
     monkeypatch.setattr(queue_copy, "PAGE_MESSAGES", 2)
     pages = queue_copy.paginate
 
-    async def refuse(*_arguments: Any, **_options: Any) -> None:
-        raise Forbidden(403, {})
-
     def interrupted(messages: Any) -> Any:
         yield next(iter(pages(messages)))
         raise KeyboardInterrupt
 
-    if not may_read:
-        as_command_of_0_10(monkeypatch)
-        monkeypatch.setattr(AsyncClient, "peek", refuse)
     with monkeypatch.context() as patch:
         patch.setattr("raftq.cli.backups.queue_copy.paginate", interrupted)
         ended = await scene.run("--add")
@@ -349,7 +339,7 @@ async def test_a_continued_restore_counts_only_the_messages_that_it_adds(
     result = (await scene.run("--add", "--json")).json
     assert (result["messages"], result["restored_before"]) == (3, 2)
     ended = await scene.run("--add")
-    earlier = "skipped 5 messages that jobs still has" if may_read else "Missing: 5 messages (copied by an earlier"
+    earlier = "skipped 5 messages that jobs still has"
     assert ("with 0 messages" in ended.out, earlier in ended.out) == (True, True)
     assert len(scene.bodies()) == 5
 
@@ -390,63 +380,6 @@ async def test_a_refused_message_is_named_and_does_not_stop_the_others(scene: Sc
     ended = await scene.run()
     assert (ended.code, "1-0-2: " in ended.out, "refused 1 of" in ended.error) == (Exit.REFUSED, True, True), ended
     assert scene.bodies() == [b"1", b"3"]
-
-
-def forbid_copies(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Respond as to a token that may only enqueue."""
-
-    async def refuse(*_arguments: Any, **_options: Any) -> None:
-        raise Refused(403, {})
-
-    as_command_of_0_10(monkeypatch)
-    monkeypatch.setattr(AsyncClient, "enqueue_copies", refuse)
-
-
-async def test_a_restore_that_0_5_0_has_begun_gets_only_its_large_sqs_message_added(
-    scene: Scene, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    large = message_format.pack_message(b"2", attributes=b'{"n":1.50,"from-sqs":"%b"}' % (b"x" * 9_000))
-    stored = [message_format.pack_message(b"1"), large, message_format.pack_message(b"3")]
-    scene.apply(Enqueue(JOBS, [EnqueuePart(0, 0, message_format.pack(stored))]))
-    await scene.lose()
-    request_ids, enqueue = [], AsyncClient.enqueue
-
-    async def record(client: AsyncClient, *arguments: Any, **options: Any) -> Any:
-        request_ids.append(options["request_id"])
-        return await enqueue(client, *arguments, **options)
-
-    with monkeypatch.context() as patch:
-        forbid_copies(patch)
-        patch.setattr(AsyncClient, "enqueue", record)
-        assert (await scene.run()).code == Exit.REFUSED
-    page, number = f"restore-{verify_backup(Path(BACKUP)).digest}-1-0", scene.copy().info.number
-    assert request_ids == [f"{page}-{number}", *[f"{page}-{index}-{number}" for index in range(3)]]
-    assert await scene.restore("--add") == {"unchecked": 2}
-    assert [one.message.data for one in scene.copy().messages] == [stored[0], stored[2], large]
-
-
-async def test_a_token_that_may_only_enqueue_sends_ordinary_messages_that_replace_nothing(
-    scene: Scene, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await scene.enqueue(NewMessage(body=1, replace_key="key", attributes={"a": 1}))
-    await scene.lose()
-    await scene.enqueue(NewMessage(body=2, replace_key="key"))
-    forbid_copies(monkeypatch)
-    assert (await scene.restore("--add"), scene.bodies()) == ({"replace_key": 1}, [b"2", b"1"])
-
-
-async def test_a_restore_with_ordinary_enqueues_keeps_a_newer_message_that_arrives_meanwhile(scene, monkeypatch):
-    await scene.enqueue(NewMessage(body=1, replace_key="key"))
-    await scene.lose()
-
-    async def refuse_after_producer(*_arguments, **_options):
-        newer = EnqueuePart(0, 0, message_format.pack([message_format.pack_message(b"2")]), replace_keys=["key"])
-        scene.apply(Enqueue("default/jobs", [newer]))
-        raise Refused(403, {})
-
-    as_command_of_0_10(monkeypatch)
-    monkeypatch.setattr(AsyncClient, "enqueue_copies", refuse_after_producer)
-    assert (await scene.restore(), scene.bodies()) == ({"replace_key": 1}, [b"2", b"1"])
 
 
 async def test_stranded_messages_complete_the_queue_of_an_interrupted_run(scene: Scene) -> None:
@@ -510,17 +443,10 @@ async def test_a_restored_job_keeps_its_checkpoints(scene, monkeypatch, limit):
     assert found == (None, before)
 
 
-@pytest.mark.parametrize("may_read", [True, False])
 @pytest.mark.parametrize("removal", ["purge_queue", "delete_queue"])
-async def test_an_earlier_restore_does_not_count_once_its_queue_is_emptied(scene, monkeypatch, may_read, removal):
-    async def refuse(*_arguments, **_options):
-        raise Forbidden(403, {})
-
+async def test_an_earlier_restore_does_not_count_once_its_queue_is_emptied(scene, removal):
     await scene.enqueue(NewMessage(body=1))
     await scene.lose()
-    if not may_read:
-        as_command_of_0_10(monkeypatch)
-        monkeypatch.setattr(AsyncClient, "peek", refuse)
     for _ in range(3):
         # Without an archive, nothing says whether the messages of a deleted queue have run.
         await scene.restore(*["--add"] * (removal == "purge_queue"))
@@ -529,18 +455,11 @@ async def test_an_earlier_restore_does_not_count_once_its_queue_is_emptied(scene
         await getattr(scene.client, removal)("jobs")
 
 
-@pytest.mark.parametrize("may_read", [True, False])
-async def test_a_repeated_restore_refills_a_purged_partition(scene, monkeypatch, may_read):
-    async def refuse(*_arguments, **_options):
-        raise Forbidden(403, {})
-
+async def test_a_repeated_restore_refills_a_purged_partition(scene):
     await scene.enqueue(*(NewMessage(body=at, group=str(at)) for at in range(9)))
     expected = scene.bodies()
     await scene.lose()
     await scene.client.define_queue("jobs", {"partitions": 3})
-    if not may_read:
-        as_command_of_0_10(monkeypatch)
-        monkeypatch.setattr(AsyncClient, "peek", refuse)
     await scene.restore("--add")
     for partition in 1, 2, 1:
         assert (purged := await scene.client.purge_queue(f"jobs.{partition}"))

@@ -64,10 +64,10 @@ async def test_an_existing_queue_keeps_its_archive_mode(scene):
     assert await scene.restore("--add") == {}
 
 
-async def test_a_token_that_may_only_produce_counts_what_it_has_added(scene, raftq):
+async def test_a_token_that_may_not_read_counts_what_it_has_added(scene, raftq):
     await scene.enqueue(NewMessage(body=1), NewMessage(body=2))
     await scene.client.enqueue("other", [NewMessage(body=3)])
-    token = bearer(raftq.node, "produce:other")["Authorization"].removeprefix("Bearer ")
+    token = bearer(raftq.node, "produce:other", "admin:other")["Authorization"].removeprefix("Bearer ")
     raftq.node.tokens_required = True
     async with AsyncClient(raftq.node.url, token=token) as client:
         for expected in (2, 0), (0, 2):
@@ -107,16 +107,17 @@ async def test_a_token_for_a_queue_and_its_dead_letters_restores_them(scene, raf
 
 
 @pytest.mark.parametrize("page_messages", [1, 100])
-@pytest.mark.parametrize(("queues", "is_admin"), [([], True), ([], False), (["orders"], False)])
-async def test_a_narrow_token_restores_no_dead_letter_without_its_origin(
-    scene, raftq, monkeypatch, queues, is_admin, page_messages
-):
+async def test_a_narrow_token_restores_no_dead_letter_without_its_origin(scene, raftq, monkeypatch, page_messages):
     monkeypatch.setattr("raftq.api.repairs.queue_copy.PAGE_MESSAGES", page_messages)
     await scene.enqueue(NewMessage(body=0))
     await reject_two(scene, then=[])
 
+    with pytest.raises(Forbidden, match="lacks admin"):
+        await restore_dead_letters(scene, raftq, "orders", is_admin=False)
+    assert origins(scene) == []
+
     with pytest.raises(Forbidden, match=r"lacks .* To keep its origin, .* run the same command with --add"):
-        await restore_dead_letters(scene, raftq, *queues, is_admin=is_admin)
+        await restore_dead_letters(scene, raftq)
     assert origins(scene) == ([None] if page_messages == 1 else [])
 
     await restore_dead_letters(scene, raftq, "orders")

@@ -13,7 +13,7 @@ from raftq.client.errors import Forbidden
 from raftq.node.exit_codes import Exit
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
-from tests.cli.queue_copy_helpers import as_command_of_0_10, scene  # noqa: F401 - a fixture
+from tests.cli.queue_copy_helpers import scene  # noqa: F401 - a fixture
 from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.sweep
@@ -26,13 +26,6 @@ def refusing(error):
     return refuse
 
 
-@pytest.fixture(params=[True, False], ids=["identities", "positions"])
-def has_identities(request, monkeypatch):
-    if not request.param:
-        as_command_of_0_10(monkeypatch)
-    return request.param
-
-
 async def add_nothing(scene, count):
     result = (await scene.run("--add", "--json")).json
     assert (result["messages"], len([body for body in scene.bodies() if body != b"0"])) == (0, count)
@@ -41,7 +34,6 @@ async def add_nothing(scene, count):
 @pytest.mark.parametrize(
     "options", [{"expires_seconds": 5}, {"wait_for": "paid", "delay_seconds": 600, "replace_key": "cart"}]
 )
-@pytest.mark.usefixtures("has_identities")
 async def test_a_repeated_restore_adds_nothing_if_the_only_message_with_options_drops_out(scene, monkeypatch, options):
     await scene.enqueue(NewMessage(body=1), NewMessage(body=0, **options))
     await scene.lose()
@@ -60,7 +52,6 @@ async def test_a_replacement_is_no_purge_for_a_token_without_read(scene, monkeyp
     await add_nothing(scene, 2)
 
 
-@pytest.mark.usefixtures("has_identities")
 async def test_a_page_that_was_sent_in_single_messages_is_not_doubled_after_a_limit_is_raised(scene, raftq):
     await scene.enqueue(NewMessage(body=1), NewMessage(body=2, attributes={"large": "x" * 500}), NewMessage(body=3))
     await scene.lose()
@@ -71,18 +62,7 @@ async def test_a_page_that_was_sent_in_single_messages_is_not_doubled_after_a_li
     assert ((await scene.run("--add", "--json")).json["messages"], scene.bodies()) == (1, [b"1", b"3", b"2"])
 
 
-async def test_a_token_without_admin_stops_if_a_message_has_expired_since_the_first_run(scene, monkeypatch):
-    await scene.enqueue(NewMessage(body=1), NewMessage(body=2, expires_seconds=5))
-    await scene.lose()
-    monkeypatch.setattr("raftq.api.repairs.restores._may_send_copies", lambda _ctx: False)
-    monkeypatch.setattr(AsyncClient, "enqueue_copies", refusing(Forbidden(403, {})))
-    await scene.restore()
-    monkeypatch.setattr("time.time_ns", lambda: 1_800_000_010 * 10**9)
-    assert ("token with admin" in (await scene.run("--add")).error, len(scene.bodies())) == (True, 2)
-
-
 @pytest.mark.parametrize(("removal", "acks"), [("purge_queue", True), ("delete_queue", False)])
-@pytest.mark.usefixtures("has_identities")
 async def test_without_an_archive_a_restore_stops_if_jobs_may_have_run(scene, removal, acks):
     await scene.enqueue(NewMessage(body=1), NewMessage(body=2))
     await scene.lose()
@@ -95,7 +75,7 @@ async def test_without_an_archive_a_restore_stops_if_jobs_may_have_run(scene, re
     assert ("run again" in (await scene.run("--add", "--again")).error, scene.bodies()) == (True, [b"1", b"2"])
 
 
-async def test_a_purge_during_a_restore_fails_it_and_the_next_run_completes_it(scene, monkeypatch, has_identities):
+async def test_a_purge_during_a_restore_fails_it_and_the_next_run_completes_it(scene, monkeypatch):
     monkeypatch.setattr(queue_copy, "PAGE_MESSAGES", 1)
     await scene.enqueue(*[NewMessage(body=at) for at in (1, 2, 3)])
     await scene.lose()
@@ -109,11 +89,7 @@ async def test_a_purge_during_a_restore_fails_it_and_the_next_run_completes_it(s
     with monkeypatch.context() as patch:
         patch.setattr(AsyncClient, "enqueue_copies", purge_before_second)
         assert "during the restore" in (await scene.run()).error
-    missing = 1 if has_identities else 2  # with identities, the first run goes on to its end
-    assert ((await scene.run("--add", "--json")).json["messages"], sorted(scene.bodies())) == (
-        missing,
-        [b"1", b"2", b"3"],
-    )
+    assert ((await scene.run("--add", "--json")).json["messages"], sorted(scene.bodies())) == (1, [b"1", b"2", b"3"])
 
 
 @pytest.fixture
@@ -147,9 +123,7 @@ async def test_an_undo_does_not_refill_a_target_whose_archive_was_erased(site, h
     assert ((await site.raftq(*half_undone)).code, site.copy("new").info.ready) == (Exit.REFUSED, 0)
 
 
-async def test_a_refill_of_one_partition_loses_nothing_after_a_message_of_its_page_has_expired(
-    scene, monkeypatch, has_identities
-):
+async def test_a_refill_of_one_partition_loses_nothing_after_a_message_of_its_page_has_expired(scene, monkeypatch):
     await scene.enqueue(
         NewMessage(body=0, expires_seconds=5), *[NewMessage(body=at, group=str(at)) for at in range(1, 9)]
     )
@@ -159,11 +133,7 @@ async def test_a_refill_of_one_partition_loses_nothing_after_a_message_of_its_pa
     await scene.client.purge_queue("jobs.1")
     monkeypatch.setattr("time.time_ns", lambda: 1_800_000_010 * 10**9)
     ended = await scene.run("--add")
-    if has_identities:
-        assert (ended.code, len(scene.bodies())) == (0, len(set(scene.bodies())))
-    else:
-        assert "--again" in ended.error
-        await scene.restore("--add", "--again")
+    assert (ended.code, len(scene.bodies())) == (0, len(set(scene.bodies())))
     assert set(scene.bodies()) >= {b"%d" % at for at in range(1, 9)}
 
 

@@ -11,7 +11,7 @@ from raftq.queues.features import queue_moves, signal_copies, signals
 from raftq.replication.commands import Void
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
-from tests.cli.queue_copy_helpers import as_command_of_0_10, scene  # noqa: F401 - a fixture
+from tests.cli.queue_copy_helpers import scene  # noqa: F401 - a fixture
 from tests.cli.repairs_helpers import TOOLS, Site, site  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.sweep

@@ -9,7 +9,7 @@ from raftq.client.models import NewMessage
 from raftq.node.exit_codes import Exit
 from raftq.node.offline import restore
 from tests.cli.conftest import Raftq
-from tests.cli.queue_copy_helpers import Scene, as_command_of_0_10, scene  # noqa: F401 - a fixture
+from tests.cli.queue_copy_helpers import Scene, restore_without_identities, scene  # noqa: F401 - a fixture
 from tests.cli.restore_queue_helpers import BACKUP
 from tests.cli.stranded_messages_helpers import recovery
 
@@ -110,7 +110,7 @@ async def restored_once(scene, raftq, monkeypatch, first_release):  # noqa: F811
     raftq.node.api.shared.members.own = lambda: MemberReport(recoveries=[recorded])
     with monkeypatch.context() as patch:
         if first_release == "0.10.0":
-            as_command_of_0_10(patch)
+            restore_without_identities(patch)
         assert (await raftq("restore", str(BACKUP), "--stranded")).code == 0
     later = replace(restore.verify_backup(BACKUP), digest="0" * 32)
     monkeypatch.setattr(restore, "verify_backup", lambda *_: later)

@@ -15,6 +15,7 @@ from raftq.node.credentials.certificate_authority import CertificateAuthority
 from raftq.node.credentials.certificates import Certificates, TlsFiles
 from raftq.node.exit_codes import Exit, Fatal
 from tests.cli.conftest import Raftq
+from tests.cli.queue_copy_helpers import BACKUP
 from tests.client.fake_nodes import Node, running
 from tests.replication import certificates
 
@@ -29,6 +30,24 @@ def admin(node: Node, tmp_path: Path) -> str:
     node.replica.apply(first_token.read(tmp_path / "first"))
     node.tokens_required = True
     return text
+
+
+@pytest.mark.parametrize("scope", ["produce", "admin"])
+@pytest.mark.parametrize("exists", [False, True])
+async def test_a_restore_needs_admin_and_produce_before_it_changes_anything(
+    raftq: Raftq, admin: str, scope: str, exists: bool
+) -> None:
+    raftq.environment["RAFTQ_TOKEN"] = admin
+    if exists:
+        await raftq("queues", "create", "copy")
+    created = await raftq("tokens", "create", "narrow", "--grant", f"{scope}:*")
+    raftq.environment["RAFTQ_TOKEN"] = created.out.strip()
+
+    ended = await raftq("restore", BACKUP, "--queue", "jobs", "--as", "copy", "--add")
+
+    assert (ended.code, "This token lacks" in ended.error) == (Exit.REFUSED, True), ended
+    copy = raftq.node.replica.stale().queue("default/copy")
+    assert (copy and copy.ready + copy.delayed) == (0 if exists else None)
 
 
 async def test_a_token_is_made_used_listed_and_revoked(raftq: Raftq, admin: str, tmp_path: Path) -> None:

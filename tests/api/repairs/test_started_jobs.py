@@ -8,7 +8,6 @@ from raftq import Refused
 from raftq.queues import message_format
 from raftq.queues.features.single_starts import REASON
 from raftq.requests import STARTED_ONCE
-from tests.cli.queue_copy_helpers import as_command_of_0_10
 from tests.cli.repairs_helpers import TOOLS, site  # noqa: F401 - a fixture
 
 COPY = {"body": 1, "has_started": True}
@@ -45,15 +44,6 @@ async def test_a_restore_leaves_no_dead_letter_of_a_job_that_is_still_running(si
 
     assert (await site.repair("restore")).code == 0
     assert (origins(site, "jobs"), origins(site, "jobs.dead")) == ([None, None], [])
-
-
-async def test_a_restore_without_identities_reports_a_started_job_as_missing(site, monkeypatch):
-    as_command_of_0_10(monkeypatch)
-    await start_one_of_two(site)
-    await site.cause_need_for("restore")
-
-    assert "Missing: 1 message (a running Celery task" in (await site.repair("restore")).out
-    assert origins(site, "jobs") == [None]
 
 
 async def test_only_a_repair_can_copy_a_started_job(site):

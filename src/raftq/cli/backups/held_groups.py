@@ -10,7 +10,6 @@ from raftq.api.repairs.page_sender import Outgoing
 from raftq.api.repairs.queue_copy import DefinitionCopier
 from raftq.api.repairs.restore_schemas import LOOKUP_COPIES_MAX, CopyCheck
 from raftq.client.connection.api_request import ApiRequest
-from raftq.client.errors import Refused
 from raftq.queues.message_format import group_of
 
 if TYPE_CHECKING:
@@ -48,8 +47,5 @@ class HeldGroups:
         names = CopyCheck.__struct_fields__
         copies = [{name: item.fields[name] for name in names if name in item.fields} for item in items]
         request = ApiRequest("POST", f"/v1/queues/{self._target}/restores", idempotent=True)
-        try:
-            response = await self._client._exchange(request, dict[str, Any], {"id": self._restore_id, "check": copies})
-        except Refused:  # a node of 0.17 lacks `check`, and a needless pause is the safe side
-            return [False] * len(items)
+        response = await self._client._exchange(request, dict[str, Any], {"id": self._restore_id, "check": copies})
         return list(response["found"])
