@@ -15,7 +15,6 @@ _STUCK_MS: Final = 300_000
 _OBSTACLES: Final = {
     "forbidden": "Its token lacks the scope `admin`, so it cannot change the queue.",
     "leased": "The queue cannot get its first limit per group while other workers hold its jobs.",
-    "old_nodes": "Not all nodes run a release that takes declarations.",
 }
 _NOT_WITH_PARTITIONS: Final = frozenset(option.setting for option in OPTIONS.values() if option.partition_refusal)
 
@@ -82,8 +81,6 @@ def _advice(wait: Wait, queue: str, info: QueueInfo | None) -> str:
                 "Stop the other workers, such as the previous release's. Or run "
                 f"`raftq queues pause {queue}`, and `raftq queues resume {queue}` when the running jobs have ended."
             )
-        case "old_nodes":
-            return "Upgrade the remaining nodes. `raftq cluster` shows the version of each."
         case "forbidden":
             return _advice_without_admin(wait, queue, info)
 

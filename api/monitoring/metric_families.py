@@ -454,7 +454,7 @@ FAMILIES = (
         "raftq_worker_waiting_seconds",
         "gauge",
         "For each queue that lacks a setting which a worker declares: how long its workers have waited, without taking "
-        "jobs. `missing` lists the settings. `obstacle` is `forbidden`, `leased`, `old_nodes` or `conflict`.",
+        "jobs. `missing` lists the settings. `obstacle` is `forbidden`, `leased` or `conflict`.",
         _waiting_workers,
         ("owner_namespace", "name", "missing", "obstacle"),
     ),

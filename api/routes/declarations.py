@@ -41,7 +41,7 @@ class DeclareRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 class Obstacle(ResponseStruct):
     """Why the queue did not get the declared settings."""
 
-    reason: Literal["forbidden", "leased", "old_nodes", "conflict"]
+    reason: Literal["forbidden", "leased", "conflict"]
     detail: str
     #: False if it can pass by itself.
     needs_person: bool
@@ -74,9 +74,6 @@ DECLARE: Final = Schema(DeclareRequest)
 _FORBIDDEN: Final = Obstacle(
     "forbidden", "the worker's token lacks admin on the queue: grant that, or set them yourself", needs_person=True
 )
-_OLD_NODES: Final = Obstacle(
-    "old_nodes", "some nodes are too old: upgrade the nodes, and start those that are down", needs_person=False
-)
 _LEASED: Final = Obstacle(
     "leased",
     "other consumers hold jobs of the queue: stop them, or pause the queue until their jobs have ended",
@@ -94,7 +91,7 @@ async def declare(ctx: RequestContext) -> Response:
     ctx.activity = RequestActivity("")
 
     view = await linearizable_view(ctx)
-    obstacle = _lack_of_means(ctx, view)
+    obstacle = None if _may_declare(ctx) else _FORBIDDEN
     if view.settings(command.queue) is None:
         _track(ctx, command, _missing_names(command, view.unset_settings(command)), obstacle, queue_exists=False)
     require_queue(view, command.queue)
@@ -126,16 +123,13 @@ def _command(queue: str, given: DeclareRequest) -> commands.DeclareSettings:
     )
 
 
-def _lack_of_means(ctx: RequestContext, view: View) -> Obstacle | None:
-    """Return why this request can declare nothing at all, or None."""
-    if ctx.token is not None and not grants.allows(ctx.node, ctx.token, "admin", *identifiers.split_key(ctx.queue)):
-        return _FORBIDDEN
-    return _OLD_NODES if view.version < commands.DeclareSettings.since else None
+def _may_declare(ctx: RequestContext) -> bool:
+    return ctx.token is None or grants.allows(ctx.node, ctx.token, "admin", *identifiers.split_key(ctx.queue))
 
 
 async def _protect(ctx: RequestContext, view: View, command: commands.DeclareSettings) -> View:
     """Keep the settings that the queue has from being removed, and return a view that is valid afterwards."""
-    if view.version < command.since or not view.plan_declaration(command, ctx.node.replica.wall_ms()).needs:
+    if not view.plan_declaration(command, ctx.node.replica.wall_ms()).needs:
         return view
 
     await _propose(ctx, view, command)

@@ -1,7 +1,4 @@
-"""Explains how to remove `max_leased_per_group` from a queue with messages: by moving them to a new queue.
-
-The same advice adds the limit in a cluster whose nodes are not all upgraded.
-"""
+"""Explains how to remove `max_leased_per_group` from a queue with messages: by moving them to a new queue."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -10,6 +7,7 @@ from raftq.requests import NAME_CHARACTERS_MAX
 
 #: These fields of a queue's description are no options of `raftq queues create`.
 _NOT_OPTIONS = ("name", "paused", "pause", "stats")
+_SUFFIX = "-unlimited"
 
 
 def move_advice(wanted: Mapping[str, Any], defaults: Mapping[str, Any], archive_mode: str) -> str:
@@ -18,8 +16,7 @@ def move_advice(wanted: Mapping[str, Any], defaults: Mapping[str, Any], archive_
     `wanted` and `defaults` are descriptions of a queue, as in a response.
     """
     name = wanted["name"]
-    suffix = "-limited" if wanted["max_leased_per_group"] else "-unlimited"
-    new = name[: NAME_CHARACTERS_MAX - len(suffix)] + suffix
+    new = name[: NAME_CHARACTERS_MAX - len(_SUFFIX)] + _SUFFIX
     options = " ".join(_options({**wanted, "archive": archive_mode}, {**defaults, "archive": "on"}))
 
     def command(words: str, queue: str, options: str = "") -> str:

@@ -10,7 +10,6 @@ from raftq import AsyncClient, Patience
 from raftq.celery.lookahead import UNUSED_SECONDS
 from raftq.client.connection.attempt_ids import ATTEMPT_HEADER
 from raftq.client.connection.http.transport import Lost, NotSent, Response
-from raftq.queues import versions
 from raftq.queues.features.single_starts import STARTED
 from raftq.requests import NOT_STARTED, STARTED_ONCE
 from tests.celery.helpers import packed
@@ -136,15 +135,6 @@ async def test_slow_tasks_are_not_recorded_ahead(client):
     assert (waiting, worker.link.reasons) == (set(range(20, 30)), [STARTED_ONCE] * 20)
 
 
-@pytest.mark.parametrize("version", [versions.WITHDRAWN_STARTS - 1])
-@with_memory_node
-async def test_nothing_is_recorded_ahead_in_a_cluster_that_cannot_withdraw_it(client, version):
-    async with working(client, "a" * 150) as worker:
-        await worker.run(100)
-        waiting, _ = await crash(client, worker)
-    assert waiting == set(range(100, 150))
-
-
 @pytest.mark.parametrize(("known", "other"), [("a", "late"), (None, None)])
 @with_memory_node
 async def test_only_a_name_that_has_started_without_acks_late_is_recorded_ahead(client, known, other):
@@ -209,9 +199,8 @@ async def test_without_a_record_one_task_waits_and_then_all_return(client, fault
     assert (sorted(worker.started), await numbers(client, "jobs.dead")) == (list(range(10)), set())
 
 
-@pytest.mark.parametrize("version", [versions.WITHDRAWN_STARTS - 1])
 @with_memory_node
-async def test_an_outage_leaves_no_dead_letter_in_a_cluster_that_cannot_withdraw(client, version):
+async def test_an_outage_leaves_no_dead_letter(client):
     async with working(client, "a") as worker:
         worker.link.fault = lambda _: "down"
         await worker.run(1)

@@ -16,7 +16,6 @@ from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound
 from raftq.node.credentials import first_token, secret_file
 from raftq.node.exit_codes import Exit
-from raftq.queues import versions
 from raftq.queues.commands import SubscribeDurable
 from raftq.queues.features.topics import topics
 from raftq.testing import Server
@@ -353,19 +352,18 @@ async def test_removing_the_dead_letter_queue_needs_the_flag_if_a_retry_is_beyon
     assert (refused.code, "DISCARDS up to 1 delayed retry" in refused.out) == (Exit.USAGE, True)
 
 
-@pytest.mark.machine_version(versions.ADOPTED_GROUPS - 1)
 async def test_the_refusal_of_a_group_limit_prints_the_commands_that_move_the_messages(
     raftq: Raftq, client: AsyncClient
 ) -> None:
-    await client.define_queue("mails", {"dead_letter_queue": "dead", "partitions": 2})
+    await client.define_queue("mails", {"dead_letter_queue": "dead", "partitions": 2, "max_leased_per_group": 2})
     await client.queue("mails").enqueue("waiting")
-    text = 'max_leased_per_group = 2\ndead_letter_queue = "default"\nfair = false\nbackoff.initial_seconds = 3'
+    text = 'max_leased_per_group = "default"\ndead_letter_queue = "default"\nfair = false\nbackoff.initial_seconds = 3'
     ended = await apply(raftq, f"[queues.mails]\n{text}", "--yes", "--namespace", "default")
     for command in re.findall("`raftq ([^`]+)`", ended.error)[:2]:
         assert (await raftq(*command.split())).code == 0
-    created = await client.queue_settings("mails-limited")
-    assert [created[key] for key in ("max_leased_per_group", "partitions", "max_failures")] == [2, 2, None]
-    assert "`raftq move --namespace default mails --to mails-limited`" in ended.error
+    created = await client.queue_settings("mails-unlimited")
+    assert [created[key] for key in ("max_leased_per_group", "partitions", "max_failures")] == [None, 2, None]
+    assert "`raftq move --namespace default mails --to mails-unlimited`" in ended.error
 
 
 @pytest.mark.parametrize("partitions", [None, 2])

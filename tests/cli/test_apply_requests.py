@@ -61,16 +61,3 @@ async def test_the_limits_of_a_queue_are_read_once(
 
     await plan_for_all(raftq, f"result_seconds = {value}")
     assert [reads[f"/v1/queues/{queue}/limits"] for queue in QUEUES] == [1, 1, 1]
-
-
-@pytest.mark.parametrize(("backlogs", "expected_reads"), [((), 0), (QUEUES, 1)])
-async def test_the_machine_version_is_read_once_and_only_for_a_backlog(
-    raftq: Raftq, client: AsyncClient, reads: Counter[str], backlogs: tuple[str, ...], expected_reads: int
-) -> None:
-    for queue in QUEUES:
-        await client.queue(queue).define()
-    for queue in backlogs:
-        await client.queue(queue).enqueue("ada")
-
-    assert set(await plan_for_all(raftq, "max_leased_per_group = 2")) == set(QUEUES)
-    assert reads["/v1/cluster"] == expected_reads

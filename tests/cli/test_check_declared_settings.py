@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from raftq import AsyncClient, Worker
-from raftq.cli.check.sources import Sources
 from raftq.client import internals
 from tests.cli.conftest import Raftq
 
@@ -120,20 +119,6 @@ async def test_a_partition_needs_an_operator(client: AsyncClient, check: Any) ->
 
     assert code == 0
     assert text.endswith("raftq queues set ledger --strict-order yes")
-
-
-async def test_old_nodes_are_a_warning_until_the_queue_is_prepared(
-    client: AsyncClient, check: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def none(*_: object) -> None: ...
-
-    monkeypatch.setattr(Sources, "declarations", none)
-    code, [text] = await check(strict_order=True)
-    assert code == 0
-    assert "upgrade them" in text
-
-    await client.define_queue("ledger", {"strict_order": True})
-    assert await check(strict_order=True) == (0, [])
 
 
 async def test_without_django_a_task_need_not_declare_the_order_of_its_queue(client: AsyncClient, check: Any) -> None:

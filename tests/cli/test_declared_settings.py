@@ -12,7 +12,6 @@ import pytest
 from raftq.cli.apply import values
 from raftq.client.client import AsyncClient
 from raftq.node.exit_codes import Exit
-from raftq.queues import versions
 from tests.api.token_helpers import bearer
 from tests.cli.conftest import Ended, Raftq
 from tests.cli.queue_copy_helpers import Scene, scene  # noqa: F401
@@ -98,13 +97,6 @@ async def test_a_file_gives_a_backlog_its_order_once_no_job_runs(raftq: Raftq, n
 
     removal = await apply(raftq, 'strict_order = false\nmax_leased_per_group = "default"')
     assert "removed only while the queue is empty" in removal.error
-
-
-@pytest.mark.machine_version(versions.ADOPTED_GROUPS - 1)
-@pytest.mark.usefixtures("client")
-async def test_a_file_gives_no_backlog_its_order_until_all_nodes_are_upgraded(raftq: Raftq) -> None:
-    refused = await apply(raftq, "strict_order = true")
-    assert (refused.code, "when all nodes are upgraded" in refused.error) == (Exit.FILE_REFUSED, True)
 
 
 async def test_default_means_the_declared_value_while_a_worker_declares_it(

@@ -5,16 +5,10 @@ were recorded ahead as dead letters that never ran. So their number follows the 
 """
 
 import asyncio
-import math
 from collections import deque
-from collections.abc import Callable, Coroutine
-from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
-from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.errors import RaftqError
-from raftq.requests import NOT_STARTED_VERSION
 
 #: A record that no task has used for this long is withdrawn.
 UNUSED_SECONDS: Final = 0.5
@@ -22,22 +16,15 @@ UNUSED_SECONDS: Final = 0.5
 _REQUESTS: Final = 8
 #: The period over which the starts are counted.
 _RATE_SECONDS: Final = 0.5
-_VERSION_SECONDS: Final = 10.0
-
-Spawn = Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
 
 
 class Lookahead:
-    def __init__(self, client: AsyncClient, spawn: Spawn) -> None:
-        self._client = client
-        self._spawn = spawn
+    def __init__(self) -> None:
         #: The names of the tasks that have started without `acks_late`. A message does not show that option.
         self._names: set[object] = set()
         self._start_times: deque[float] = deque()
         #: The durations of the last requests. The shorter one counts, so that a failover has no effect.
         self._request_seconds = deque([0.0], maxlen=2)
-        self._can_withdraw = False
-        self._version_due_at = -math.inf
 
     def on_start(self, task: Delivery) -> None:
         self._start_times.append(asyncio.get_running_loop().time())
@@ -52,7 +39,7 @@ class Lookahead:
         return not task.failures and task.attributes.get("task") in self._names
 
     def goal(self) -> int:
-        """Return how many unused records there should be. None, unless the cluster can withdraw them."""
+        """Return how many unused records there should be."""
         if not self._start_times:
             return 0
 
@@ -61,12 +48,4 @@ class Lookahead:
             self._start_times.popleft()
 
         seconds = min(_REQUESTS * min(self._request_seconds), UNUSED_SECONDS)
-        count = int(len(self._start_times) / _RATE_SECONDS * seconds)
-        if count and now >= self._version_due_at:
-            self._version_due_at = now + _VERSION_SECONDS
-            self._spawn(self._read_version())
-        return count if self._can_withdraw else 0
-
-    async def _read_version(self) -> None:
-        with suppress(RaftqError):
-            self._can_withdraw = (await self._client.cluster()).machine_version >= NOT_STARTED_VERSION
+        return int(len(self._start_times) / _RATE_SECONDS * seconds)

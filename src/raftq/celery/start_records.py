@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Any
 from weakref import WeakSet
 
-from raftq.celery.lookahead import UNUSED_SECONDS, Lookahead, Spawn
+from raftq.celery.lookahead import UNUSED_SECONDS, Lookahead
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.consuming.lease import Lease
@@ -24,6 +24,7 @@ from raftq.requests import NOT_STARTED, STARTED_ONCE
 
 #: First receipt -> task.
 Tasks = dict[str, Delivery]
+Spawn = Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
 
 _log = RateLimitedLog(Log("raftq.celery"))
 
@@ -40,7 +41,7 @@ class StartRecords:
         self._client = client
         self._upcoming = upcoming
         self._spawn = spawn
-        self._lookahead = Lookahead(client, spawn)
+        self._lookahead = Lookahead()
         #: First receipt -> the request that is recording or withdrawing its start. A task has one at a time.
         self._requests: dict[str, asyncio.Task[None]] = {}
         #: The records that the cluster has confirmed. Whoever pops an entry decides between start and withdrawal.

@@ -9,7 +9,6 @@ from hypothesis import strategies as st
 
 from raftq.api.trackers import waiting_workers
 from raftq.api.trackers.waiting_workers import Wait, WaitingWorkers
-from raftq.queues import versions
 from raftq.queues.features.groups import group_limits
 from raftq.replication.replica import PeerStatus
 from tests.api.conftest import Client, Serve
@@ -113,13 +112,6 @@ async def test_a_queue_with_partitions_gets_no_command_that_would_fail(client: C
         await declare(client, {"rate_limit": 5}, admin=admin)
         advice = (await causes_by_type(client))["waiting-worker"]["help"]
         assert ("partitions" in advice, "`raftq" in advice) == (True, False)
-
-
-@pytest.mark.machine_version(versions.DECLARED_SETTINGS - 1)
-async def test_a_worker_that_waits_for_old_nodes_says_so(client: Client) -> None:
-    await client("PUT", QUEUE)
-    await declare(client, STRICT)
-    assert "Upgrade the remaining nodes" in (await causes_by_type(client))["waiting-worker"]["help"]
 
 
 async def test_a_missing_queue_is_a_warning_only_for_a_worker_that_could_not_prepare_it(client: Client) -> None:

@@ -285,7 +285,7 @@ async def test_alerts_use_existing_metrics(client: Client, rule: dict[str, Any])
     client.replica.members = [standby()]
     await client.enqueue("a")
     client.replica.apply(Void(1, "topic default/news", "KeyError", ""))
-    obstacle: dict[str, Any] = {"reason": "old_nodes", "detail": "", "needs_person": False}
+    obstacle: dict[str, Any] = {"reason": "leased", "detail": "", "needs_person": False}
     wait = Wait(queue="default/jobs", worker="w", declared={"fair": True}, missing=["fair"], **obstacle)
     client.node.api.shared.members.waiting_workers.record(wait)
     named = re.findall(r'(raftq_\w+){job="([\w-]+)"', rule["expr"])

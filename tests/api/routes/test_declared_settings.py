@@ -4,7 +4,6 @@ from typing import Any
 
 import pytest
 
-from raftq.queues import versions
 from tests.api.conftest import Client
 from tests.api.token_helpers import bearer
 
@@ -81,15 +80,6 @@ async def test_what_a_worker_without_admin_needs_cannot_be_removed(client: Clien
     assert (refusal.status, refusal.json["reason"]) == (409, "declared")
     assert (await client("PUT", QUEUE, {"max_messages": 9}, headers=operator)).json["rate_limit"] == 50
     assert (await client("PATCH", QUEUE, {"rate_limit": 70}, headers=operator)).json["rate_limit"] == 70
-
-
-@pytest.mark.machine_version(versions.DECLARED_SETTINGS - 1)
-async def test_during_an_upgrade_a_worker_needs_a_prepared_queue(client: Client) -> None:
-    await client("PUT", QUEUE)
-    assert obstacle_of(await declare(client, strict_order=True)) == (STRICT, "old_nodes", False)
-
-    await client("PATCH", QUEUE, {"strict_order": True})
-    assert (await declare(client, strict_order=True))["missing"] == []
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from raftq.queues import message_format, versions
 from raftq.queues.features.single_starts import REASON, STARTED
 from raftq.queues.replies import QueueReady
 from raftq.replication.commands import Incarnate, Void
-from raftq.requests import NOT_STARTED, NOT_STARTED_VERSION, STARTED_ONCE
+from raftq.requests import NOT_STARTED, STARTED_ONCE
 from tests.queues.conftest import QUEUE
 
 DEAD = f"{QUEUE}.dead"
@@ -172,4 +172,3 @@ def test_before_its_version_a_withdrawal_has_no_effect_and_the_reason_is_the_wor
     expire(driver)
 
     assert stored(driver, DEAD) == {b"started": f"rejected: {STARTED_ONCE}"}
-    assert NOT_STARTED_VERSION == versions.WITHDRAWN_STARTS

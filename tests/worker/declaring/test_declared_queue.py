@@ -13,7 +13,6 @@ from multidict import CIMultiDict
 from raftq import AsyncClient, Client, Forbidden, NewMessage, Refused, Unauthorized, Worker
 from raftq.client.connection.http.transport import Response
 from raftq.client.errors import NODE_TYPES
-from raftq.queues import commands
 from raftq.worker.declaring.declared_queue import REQUESTS_MAX
 from tests.client.memory_node import URL, MemoryNode
 from tests.worker import virtual_time
@@ -21,7 +20,6 @@ from tests.worker.helpers import at_work
 from tests.worker.memory_worker import drain, with_memory_node
 from tests.worker.virtual_time import now, until
 
-OLD_VERSION = commands.DeclareSettings.since - 1
 STRICT = {"strict_order": True, "group_by": "account"}
 
 
@@ -52,8 +50,8 @@ class Ledger:
 class Node(MemoryNode):
     """Counts declarations, and can answer them with a refusal."""
 
-    def __init__(self, version=None):
-        super().__init__(version)
+    def __init__(self):
+        super().__init__()
         self.refusal = None
         self.count = self.in_flight = self.peak = 0
 
@@ -77,8 +75,8 @@ def refusal(status, detail):
 
 
 @asynccontextmanager
-async def connected(version=None):
-    async with AsyncClient(URL, transport=(node := Node(version))) as client:
+async def connected():
+    async with AsyncClient(URL, transport=(node := Node())) as client:
         yield client, node
 
 
@@ -213,25 +211,26 @@ def test_the_log_names_the_order_that_keeps_a_higher_limit_per_group_at_one(capl
     assert "still has strict_order. To end that: raftq queues set ledger --strict-order no" in caplog.text
 
 
-@pytest.mark.parametrize("lacks_route", [False, True])
-def test_old_nodes_make_the_worker_wait_until_an_operator_sets_the_limit(lacks_route, caplog):
+@pytest.fixture
+def without_admin(monkeypatch):
+    monkeypatch.setattr("raftq.api.routes.declarations._may_declare", lambda _ctx: False)
+
+
+@pytest.mark.usefixtures("without_admin")
+def test_a_worker_without_admin_waits_until_an_operator_sets_the_limit(caplog):
     async def run():
-        async with connected(OLD_VERSION) as (client, node):
-            if lacks_route:
-                node.refusal = refusal(404, "There is nothing at /v1/queues/ledger/declaration.")
+        async with connected() as (client, _):
             ledger = Ledger(client, rate_limit=5, rate_seconds=60)
             await ledger.send(2)
 
-            running = asyncio.create_task(drain(ledger.worker))
-            await asyncio.sleep(5)
-            assert (ledger.starts, running.done()) == ([], False)
-            assert "upgrade the nodes" in caplog.text
-            assert "raftq queues set ledger --rate-limit 5 --rate-seconds 60" in caplog.text
+            async with at_work(ledger.worker):
+                await asyncio.sleep(5)
+                assert ledger.starts == []
+                assert "raftq queues set ledger --rate-limit 5 --rate-seconds 60" in caplog.text
 
-            await client.change_queue("ledger", {"rate_limit": 9 + lacks_route})
-            await running
-            assert len(ledger.posted) == 2
-            assert f"is {9 + lacks_route} in 1 s, and not the declared 5 in 60 s" in caplog.text
+                await client.change_queue("ledger", {"rate_limit": 9})
+                await until(lambda: len(ledger.posted) == 2)
+            assert "is 9 in 1 s, and not the declared 5 in 60 s" in caplog.text
 
     virtual_time.run(run())
 
@@ -358,9 +357,10 @@ def test_the_recorder_prefers_the_number_of_the_test(raftq_recorder):
     assert sizes == [2, 2, 3, 1]
 
 
-def test_a_strict_worker_survives_a_wait_for_old_nodes_and_prints_the_command(caplog):
+@pytest.mark.usefixtures("without_admin")
+def test_a_strict_worker_survives_a_wait_for_an_operator_and_prints_the_command(caplog):
     async def scenario():
-        async with connected(OLD_VERSION) as (client, _):
+        async with connected() as (client, _):
             ledger = Ledger(client, **STRICT)
             await ledger.send(1)
             async with at_work(ledger.worker):

@@ -43,17 +43,17 @@ async def check_declared_settings(report: QueueReport, sources: Sources, worker:
         )
         return
 
-    declarations = await sources.declarations(queue)
-    from_code = {name for name, each in (declarations or {}).items() if each["state"] != "overridden"}
+    declarations = await sources.client._declarations(queue)
+    from_code = {name for name, each in declarations.items() if each["state"] != "overridden"}
     of_operator = {name: value for name, value in settings.items() if value and name not in from_code}
     for text, changes in _conflicts(declared, settings, of_operator):
         report.note("warning", f"{text}: {command_for(sources.client, whole, changes)}")
 
     missing = missing_settings(declared, settings)
-    if missing and (declarations is None or whole != queue):
-        cause = "the nodes are too old: upgrade them, or run" if declarations is None else "this is a partition: run"
+    if missing and whole != queue:
         command = command_to_set(sources.client, whole, declared, missing)
-        report.note("warning", f"the worker would wait, and cannot set {' or '.join(missing)}, since {cause} {command}")
+        problem = f"the worker would wait, and cannot set {' or '.join(missing)}, since this is a partition"
+        report.note("warning", f"{problem}: run {command}")
     elif binding.handlers[0].declared_options.needs_groups and not settings.get("max_leased_per_group"):
         await _warn_of_leases(report, sources)
 

@@ -9,7 +9,6 @@ import msgspec
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Forbidden, NotFound
 from raftq.client.models import Message
-from raftq.client.operations.base import queue_path
 from raftq.client.operations.message_pages import is_before
 from raftq.client.operations.queues import QueueDetails
 from raftq.client.settings import ScheduleState
@@ -48,11 +47,6 @@ class Sources:
             except NotFound:
                 self._settings[queue] = None
         return self._settings[queue]
-
-    async def declarations(self, queue: str) -> dict[str, dict[str, Any]] | None:
-        """Return what workers have declared, by setting. None if the node is too old for declarations."""
-        limits = await self.client._get(queue_path(queue, "/limits"), dict[str, Any])
-        return limits.get("declarations")
 
     async def partitions(self, queue: str) -> list[str]:
         """Return the names under which the messages of a queue can be listed."""
