@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from raftq.api.http.problems import Problem
 from raftq.api.routes import retention_preview
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP
 from raftq.client.client import AsyncClient
@@ -24,15 +23,6 @@ async def client(raftq: Raftq) -> AsyncIterator[AsyncClient]:
         yield client
 
 
-@pytest.fixture(params=["new node", "node of the last release"])
-def any_node(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    def lack_route(*_arguments: Any, **_options: Any) -> None:
-        raise Problem("not-found", "There is nothing at this path.")
-
-    if request.param != "new node":
-        monkeypatch.setattr(retention_preview, "seconds_parameter", lack_route)
-
-
 async def fail_one(client: AsyncClient, queue: str = "jobs") -> None:
     await client.queue(queue).enqueue("failed")
     await client.reject(queue, [message.receipt for message in await client.lease(queue)])
@@ -48,7 +38,6 @@ async def ready(client: AsyncClient, *queues: str) -> list[int]:
     return [(await client.stats(queue))["ready"] for queue in queues]
 
 
-@pytest.mark.usefixtures("any_node")
 async def test_a_shorter_retention_discards_jobs_and_dead_letters_only_with_the_flag(
     raftq: Raftq, client: AsyncClient
 ) -> None:
@@ -71,7 +60,6 @@ async def test_a_shorter_retention_discards_jobs_and_dead_letters_only_with_the_
     assert await ready(client, "jobs", "jobs.dead") == [0, 0]
 
 
-@pytest.mark.usefixtures("any_node")
 async def test_a_longer_retention_or_a_dead_letter_queue_needs_no_flag(raftq: Raftq, client: AsyncClient) -> None:
     await client.define_queue("jobs", {"retention_seconds": 3 * HOUR})
     await client.enqueue("jobs", [NewMessage(body="running"), NewMessage(body="waiting")])

@@ -109,7 +109,7 @@ def test_the_outbox_refuses_exactly_the_bodies_that_a_node_refuses(upload, kind,
     assert is_refused(upload, body, rolled_back) == is_refused(upload, body, nullcontext) == bool(excess)
 
 
-@pytest.mark.parametrize("response", [{"body_bytes_max": 2 * LIMIT}, {"raisable": []}, Unavailable("no node")], ids=str)
+@pytest.mark.parametrize("response", [{"body_bytes_max": 2 * LIMIT}, Unavailable("no node")], ids=str)
 def test_a_large_call_is_stored_unless_a_node_names_a_lower_limit(shop, requests, response):
     requests.side_effect = [response]
     with transaction.atomic():

@@ -14,7 +14,7 @@ const ROWS_MAX = 200;
 /** Finding a batch's pending parts needs a scan, so they are loaded only for this many batches, oldest first. */
 const PENDING_MAX = 10;
 
-/** Return batch name -> pending parts, for the oldest waiting batches. The value is null if the node is busy or too old. */
+/** Return batch name -> pending parts, for the oldest waiting batches. The value is null if the node is busy. */
 const loadPending = async (all) => {
   const oldest = all.filter(isWaiting).sort((a, b) => a.created_at_ms - b.created_at_ms);
   const load = async (batch) => [batch.name, await pendingParts(batch)];

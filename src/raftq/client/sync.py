@@ -1597,18 +1597,18 @@ class Client(SyncClient[AsyncClient]):
         created: bool | None = None,
         find: Sequence[Mapping[str, Any]] = (),
     ) -> dict[str, Any]:
-        """Begin or continue a restore, as `raftq restore --queue` does. It needs the scope `produce`.
+        """Begin or continue a restore, as `raftq restore --queue` does. It needs the scopes `admin` and `produce`.
 
         Returns the response of `POST /v1/queues/{queue}/restores`.
 
         Args:
             restore_id: The start of the request ids with which the restore calls `enqueue_copies`.
             again: Go on although messages of an earlier run may have run before the queue was purged or deleted.
-            stage: Give it if the copies can carry identities. They may do so only if the response has a `salt`.
+            stage: `begin` or `repeat` precedes the first copy, and `end` follows the last.
             source_cluster: With `stage`: the id of the backup's cluster.
             source_folders: With `stage`: the uuids of the data folders of that cluster's members.
             created: With `stage`: whether this run has created the queue.
-            find: Only look up these copies, by `identity` and `priority`. It needs `admin`.
+            find: Only look up these copies, by `identity` and `priority`.
         """
         return self._loop.run(
             self._wrapped.begin_restore(
@@ -1639,7 +1639,7 @@ class Client(SyncClient[AsyncClient]):
         Args:
             messages: The stored messages, with the fields of `POST /v1/queues/{queue}/copies`.
             source: The queue that stored them. If a message waits, a later copy of that queue's signals may wake it.
-            repair: The kind of restore. It needs `source`, and `takes_repair` in the response of `begin_restore`.
+            repair: The kind of restore. It needs `source`.
         """
         return self._loop.run(self._wrapped.enqueue_copies(queue, messages, source=source, repair=repair, **request))
 

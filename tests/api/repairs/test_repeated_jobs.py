@@ -4,14 +4,11 @@
 
 from random import Random
 
-import msgspec
 import pytest
 
 from raftq import NewMessage
 from raftq.api.archive.reader import ArchiveReader
-from raftq.api.http.request_schemas import Schema
-from raftq.api.repairs import archive_scans, run_schemas, runs
-from raftq.api.request.context import RequestContext
+from raftq.api.repairs import archive_scans, runs
 from raftq.client.errors import Refused
 from raftq.queues.archive.records import FINISHED, PURGED
 from raftq.replication.replica import OutcomeUnknown
@@ -248,26 +245,6 @@ async def test_the_end_of_a_dead_letter_is_found_once_its_gap_is_filled(cluster,
         patch.setattr(archive, "coverage", without_the_end)
         await refusal(cluster, library, outcomes=["dead"], partial=True)
     assert (await library.replay_archived("jobs", outcomes=["dead"])).enqueued == 1
-
-
-async def test_an_older_node_sends_on_request_and_is_never_asked_to_skip(cluster, library, monkeypatch):
-    fields = [field for field in msgspec.structs.fields(run_schemas.ReplayRequest) if field.name != "repeated"]
-    old_fields = [(field.name, object, None) for field in fields]
-    old_schema = Schema(msgspec.defstruct("OldRequest", old_fields, forbid_unknown_fields=True))
-    decode = RequestContext.decode
-
-    async def decode_like_an_older_node(ctx, schema, *arguments):
-        if schema is run_schemas.REPLAY:
-            await decode(ctx, old_schema)
-        return await decode(ctx, schema, *arguments)
-
-    await cluster.run_jobs("ada")
-    monkeypatch.setattr(RequestContext, "decode", decode_like_an_older_node)
-    with pytest.raises(Refused, match="upgrade all nodes"):
-        await library.replay_archived("jobs", repeated="skip")
-    await library.replay_archived("jobs", repeated="send")
-    await library.replay_archived("jobs", again=True)
-    assert bodies(cluster) == ["ada", "ada"]
 
 
 @pytest.mark.parametrize("seed", range(12))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftq import NewMessage, Refused
+from raftq import NewMessage
 
 #: More than one page.
 NAMES = [f"{number:03}" for number in range(520)]
@@ -39,16 +39,3 @@ async def test_a_group_that_is_leased_or_freed_during_the_listing_is_listed_once
     monkeypatch.setattr(client, "_get", change_after_first_page)
 
     assert sorted(each.group for each in await client.groups("jobs")) == NAMES
-
-
-async def test_a_node_of_the_last_release_lists_the_groups_too(client, monkeypatch):
-    get = client._get
-
-    async def refuse_each_once(*arguments, **query):
-        if "each_once" in query:
-            raise Refused(422, {"field": "query.each_once", "reason": "unknown_field"})
-        return await get(*arguments, **query)
-
-    monkeypatch.setattr(client, "_get", refuse_each_once)
-
-    assert [each.group for each in await client.groups("jobs")] == NAMES

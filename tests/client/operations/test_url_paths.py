@@ -4,9 +4,11 @@ from collections.abc import Mapping
 
 import pytest
 
+from raftq.api.http.problems import Problem
+from raftq.api.request.routing import Router
 from raftq.client.client import AsyncClient
 from raftq.client.connection.http.transport import AiohttpTransport, Exchange, Response, Socket
-from raftq.client.errors import Refused
+from raftq.client.errors import NotFound, Refused
 from tests.client.fake_nodes import IMPATIENT, Node, ScriptedTransport, Take, answer
 
 PROXY = "https://proxy"
@@ -59,6 +61,22 @@ async def test_a_path_that_a_node_does_not_know_is_ignored(node: Node) -> None:
         async with AsyncClient(url, patience=IMPATIENT) as client:
             assert not (await client.queue("jobs").enqueue("hello")).duplicate
             assert (await client.stats("jobs"))["ready"]
+
+
+async def test_a_node_of_0_18_corrects_a_path_too(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    def not_found(_router: Router, path: str) -> Problem:
+        return Problem("not-found", f"There is nothing at {path}. / continues with: v1. A name has no slash.")
+
+    monkeypatch.setattr(Router, "_not_found", not_found)
+    async with AsyncClient(f"{node.url}/jobs", patience=IMPATIENT) as client:
+        assert await client.queues() == []
+
+
+async def test_a_route_that_a_node_lacks_does_not_remove_the_path_of_a_proxy(node: Node) -> None:
+    async with AsyncClient(f"{PROXY}/queue", patience=IMPATIENT, transport=Proxied(node)) as client:
+        with pytest.raises(NotFound, match="There is nothing at /v1/newer"):
+            await client.read("/v1/newer", dict)
+        assert await client.queues() == []
 
 
 async def test_a_proxy_without_a_node_is_called_a_proxy_and_asked_again(caplog: pytest.LogCaptureFixture) -> None:

@@ -23,21 +23,14 @@ NO_IDS = ["", "7,8", "1-0-1,1-0-2", "01-0-1", "1-0-1\n", "\u0661-0-1", f"{2**63}
 
 
 class Node(MemoryNode):
-    def __init__(self, *, is_old=False):
+    def __init__(self):
         super().__init__()
-        #: If true, the node refuses what 0.17.0 does not know.
-        self.is_old = is_old
         self.reads = []
 
     async def send(self, exchange):
         if "/jobs" in exchange.url:
             self.reads.append(exchange.url)
-        if not self.is_old:
-            return await super().send(exchange)
-
-        url = exchange.url.replace("/external/statuses", "/external/other").replace("&details=", "&DETAILS=")
-        response = await super().send(exchange._replace(url=url))
-        return response._replace(body=response.body.replace(b"DETAILS", b"details"))
+        return await super().send(exchange)
 
 
 def task(client=None, name="export", **options):
@@ -100,16 +93,14 @@ def test_each_entry_of_a_list_equals_a_single_read(seed, monkeypatch):
             for queue in QUEUES[:2]:
                 ids = [job_id for name, job_id in jobs if name == queue]
                 expected = [structs.replace(await client.job(queue, each), body=None, attributes={}) for each in ids]
-                for node.is_old in False, True:
-                    assert await client.jobs(queue, ids) == expected
+                assert await client.jobs(queue, ids) == expected
 
     run(scenario())
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-def test_a_text_that_is_no_id_is_unknown_in_a_list_but_refused_in_a_change(is_old):
+def test_a_text_that_is_no_id_is_unknown_in_a_list_but_refused_in_a_change():
     async def scenario():
-        async with AsyncClient(URL, transport=Node(is_old=is_old)) as client:
+        async with AsyncClient(URL, transport=Node()) as client:
             known = (await task(client).aenqueue(1)).id
             with pytest.raises(Refused):
                 await client.delete_messages("urgent", [known, NO_IDS[-1]])
@@ -151,10 +142,15 @@ async def test_the_keys_are_the_callers_values(client):
     assert list(await export.astatuses(external_ids=query_set())) == ["7", ticket, 7]
 
 
-def test_a_node_without_the_route_makes_the_call_raise():
+def test_a_missing_route_is_not_taken_for_a_list_without_jobs():
+    class Rewriting(Node):
+        async def send(self, exchange):
+            url = exchange.url.replace("/external/statuses", "/external/other")
+            return await super().send(exchange._replace(url=url))
+
     async def scenario():
-        async with AsyncClient(URL, transport=Node(is_old=True)) as client:
-            with pytest.raises(Refused, match="upgrade all nodes") as raised:
+        async with AsyncClient(URL, transport=Rewriting()) as client:
+            with pytest.raises(Refused, match="check the URL and any proxy") as raised:
                 await task(client).astatuses(external_ids=[7])
             assert not isinstance(raised.value, NotFound)
 
