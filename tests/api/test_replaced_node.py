@@ -44,6 +44,7 @@ async def test_a_replaced_node_ends_its_long_polls_and_streams(client: Client) -
     assert (await waiting).json["type"].endswith("/replaced")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("path", "expected"),
     [

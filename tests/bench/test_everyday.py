@@ -19,6 +19,7 @@ def test_a_seed_gives_the_same_random_arrivals_at_the_requested_rate():
     assert statistics.mean(seconds for _, seconds in calls) == pytest.approx(0.02, rel=0.1)
 
 
+@pytest.mark.sweep
 def test_a_producer_connects_from_its_own_address():
     program = (
         "import socket; from raftq.bench.everyday import programs; programs._use_producer_address()\n"

@@ -47,6 +47,7 @@ async def offer(url: str, rate: float, connections: int, seconds: float = 1) -> 
     )
 
 
+@pytest.mark.sweep
 async def test_answers_are_counted_by_status() -> None:
     answers = [ACCEPTED, REFUSED, ACCEPTED, BROKEN, b""]
     given = []
@@ -64,6 +65,7 @@ async def test_answers_are_counted_by_status() -> None:
     assert 199 <= len(given) + seen.unsent <= 201
 
 
+@pytest.mark.sweep
 async def test_a_pause_of_the_server_delays_every_request_due_in_it() -> None:
     """The pause takes more than half of the measured time. A pause of this machine may follow."""
 
@@ -100,6 +102,7 @@ async def test_a_closed_loop_has_as_many_under_way_as_connections() -> None:
     assert seen.unsent == 0
 
 
+@pytest.mark.sweep
 async def test_an_endless_load_sends_what_was_due_when_it_was_stopped() -> None:
     """Requests that are due at the end must count, even after a pause of the server."""
     held, come = asyncio.Event(), asyncio.Event()
@@ -127,6 +130,7 @@ async def test_an_endless_load_sends_what_was_due_when_it_was_stopped() -> None:
     assert len(late) > 20
 
 
+@pytest.mark.sweep
 async def test_any_failed_request_gives_no_figures() -> None:
     async def answer(number: int) -> bytes:
         return BROKEN if number == 3 else ACCEPTED

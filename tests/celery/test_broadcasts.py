@@ -66,6 +66,7 @@ async def test_a_broadcast_is_not_delayed_prioritized_or_archived_and_expires(cl
     assert (await client.peek(COMMANDS, state="any")).messages == []
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_deleted_first", [False, True])
 @with_memory_node
 async def test_a_listener_outlives_the_deletion_of_its_queue(client, is_deleted_first):

@@ -41,6 +41,7 @@ def queue_names(site):
     return [queue["name"] for queue in site.client.queues()]
 
 
+@pytest.mark.sweep
 def test_a_message_arrives_with_its_route_and_properties(connection):
     queue = Queue("jobs", SHOP, "a.*")
     connection.Producer().publish("text", "a.b", exchange=SHOP, declare=[queue], priority=3, correlation_id="7")
@@ -50,6 +51,7 @@ def test_a_message_arrives_with_its_route_and_properties(connection):
     assert message.delivery_info == {"exchange": "shop", "routing_key": "a.b", "redelivered": False}
 
 
+@pytest.mark.sweep
 def test_a_requeue_counts_a_failure_and_a_reject_makes_a_dead_letter(site, connection, channel):
     site.client.define_queue("jobs", {"dead_letter_queue": "dead"})
     for name in "acked", "requeued", "rejected":
@@ -108,6 +110,7 @@ def test_each_unnamed_queue_gets_a_name_of_its_own(channel):
     assert first.message_count == 0
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_declared", [False, True])
 def test_an_exchange_is_direct_and_a_key_is_empty_by_default(site, channel, is_declared):
     if is_declared:
@@ -161,6 +164,7 @@ def test_a_command_gets_no_late_reply_to_an_earlier_command(connection, channel)
     assert receive(connection, [queue], 1)[0].body == b"current"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("end", ["unbind", "delete"])
 @pytest.mark.parametrize("option", ["auto_delete", "exclusive"])
 def test_a_consumer_does_not_restore_a_binding_that_was_removed(connection, channel, end, option):
@@ -174,6 +178,7 @@ def test_a_consumer_does_not_restore_a_binding_that_was_removed(connection, chan
         publish(channel, "job", exchange="shop", routing_key="old")
 
 
+@pytest.mark.sweep
 def test_a_temporary_queue_is_removed_when_its_consumer_has_acked_the_last_task(site, connection, channel):
     queue = Queue("mine", SHOP, "a", auto_delete=True)(channel)
     queue.declare()
@@ -220,6 +225,7 @@ def test_an_inbox_is_readable_exactly_while_it_may_have_messages():
     inbox.put(pytest.fail)  # the background thread may be late
 
 
+@pytest.mark.sweep
 def test_a_declared_application_needs_no_admin_token(site):
     declare(site.app(), "mails")
     assert queue_names(site) == ["celery", "celery.pidbox", "celeryev", "mails", "reply.celery.pidbox"]
@@ -272,6 +278,7 @@ def test_a_drain_waits_only_for_the_rest_of_its_timeout(connection, monkeypatch)
     assert waits == [None, 0, 4]
 
 
+@pytest.mark.sweep
 def test_a_consumer_restores_all_bindings_of_its_temporary_queue(site, connection, channel):
     listener = connection.Consumer([Queue("mine", SHOP, "a", auto_delete=True)])
     listener.queues[0].bind_to(SHOP, "b")

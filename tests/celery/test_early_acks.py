@@ -58,6 +58,7 @@ def end_lease(site):
     site.client.end_leases("celery", ids=[each.id for each in site.client.peek("celery", state="leased").messages])
 
 
+@pytest.mark.sweep
 def test_a_task_keeps_its_lease_after_the_early_ack_and_a_soft_time_limit(site, task):
     with running(task) as (request, pool):
         pool.callbacks["timeout_callback"](soft=True, timeout=1)
@@ -67,6 +68,7 @@ def test_a_task_keeps_its_lease_after_the_early_ack_and_a_soft_time_limit(site, 
     assert reasons(site) == []
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "error", [KeyError("vat"), NotImplementedError(), Retry(), Ignore(), Reject(requeue=True), None]
 )
@@ -82,6 +84,7 @@ def test_a_task_whose_process_dies_is_a_dead_letter(site, task):
     assert reasons(site) == ["WorkerLostError: signal 9"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("error", [Terminated(15), WorkerLostError("signal 9")])
 def test_a_task_that_is_revoked_while_it_runs_is_acked(site, task, error):
     with running(task) as (request, pool):
@@ -107,6 +110,7 @@ def outcome_of(error):
         return True, ExceptionInfo(), None
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("outcome", [(False, None, None), outcome_of(SystemExit(-241))], ids=["greenlet", "process"])
 def test_a_cancelled_task_whose_pool_reports_the_kill_as_its_outcome_is_a_dead_letter(site, task, outcome):
     with running(task) as (request, pool), suppress(SystemExit):
@@ -115,6 +119,7 @@ def test_a_cancelled_task_whose_pool_reports_the_kill_as_its_outcome_is_a_dead_l
     assert len(reasons(site)) == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("error", [None, Retry(), Ignore()])
 def test_a_task_that_has_ended_before_a_shutdown_cancels_it_is_acked(site, task, error):
     """During a soft shutdown, prefork reads no results."""
@@ -141,6 +146,7 @@ def test_a_task_that_the_pool_solo_cannot_cancel_is_a_dead_letter(site, task):
     assert "NotImplementedError" in reason
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("stage", ["waiting", "half written", "written"])
 def test_a_shutdown_of_prefork_releases_only_a_task_that_no_process_has_got(site, task, stage):
     with next_request(task) as request:
@@ -170,6 +176,7 @@ def written_job(task):
         jobs.clear()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("exitcode", [EX_OK, EX_RECYCLE])
 def test_a_warm_shutdown_releases_a_task_whose_process_has_retired_without_reading_it(site, task, exitcode):
     with written_job(task) as (pool, job):
@@ -180,6 +187,7 @@ def test_a_warm_shutdown_releases_a_task_whose_process_has_retired_without_readi
     assert (site.tasks(state="ready"), site.tasks("celery.dead")) == (["charge"], [])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("doubt", ["accepted", "cold", "terminated", "not collected", "killed", "report dropped"])
 def test_a_shutdown_never_releases_a_task_that_its_process_may_have_started(site, task, monkeypatch, doubt):
     with written_job(task) as (pool, job):
@@ -218,6 +226,7 @@ def test_the_start_is_recorded_although_the_ack_waits_for_the_end_of_the_task(si
     assert reasons(site) == [REASON.removeprefix("rejected: ")]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", [solo.TaskPool, thread.TaskPool])
 @pytest.mark.parametrize(("error", "kept"), [(ConnectionError(), []), (SystemExit(3), [True])])
 def test_a_task_that_its_pool_drops_is_settled(site, task, monkeypatch, kind, error, kept):
@@ -229,6 +238,7 @@ def test_a_task_that_its_pool_drops_is_settled(site, task, monkeypatch, kind, er
     assert ["SystemExit" in reason for reason in reasons(site)] == kept
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", [solo.TaskPool, thread.TaskPool])
 def test_a_task_starts_only_after_its_record(site, task, monkeypatch, kind):
     def trace(*_):
@@ -244,6 +254,7 @@ def test_a_task_starts_only_after_its_record(site, task, monkeypatch, kind):
     assert len(reasons(site)) == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", [solo.TaskPool, thread.TaskPool])
 def test_a_task_that_has_lost_its_lease_is_skipped_without_a_trace(site, task, monkeypatch, kind):
     monkeypatch.setattr("celery.worker.request.trace_task_ret", trace := Mock())
@@ -259,6 +270,7 @@ def test_a_task_that_has_lost_its_lease_is_skipped_without_a_trace(site, task, m
     assert (site.tasks(), task.AsyncResult(request.id).state) == (["charge"], "PENDING")
 
 
+@pytest.mark.sweep
 def test_hundreds_of_tasks_without_a_record_free_their_slots_without_recursion(site, task, monkeypatch):
     """Celery's own methods hold the semaphore, and the end of each job releases it, as in prefork."""
     count = sys.getrecursionlimit() // 2
@@ -283,6 +295,7 @@ def test_hundreds_of_tasks_without_a_record_free_their_slots_without_recursion(s
         assert site.client.stats("celery")["ready"] == count
 
 
+@pytest.mark.sweep
 def test_a_task_whose_time_limit_in_gevent_ends_before_its_record_is_released(site, task, monkeypatch):
     gevent = pytest.importorskip("gevent")
     monkeypatch.setattr("raftq.celery.channel.Channel.record_start", lambda *_: gevent.sleep(120))
@@ -294,6 +307,7 @@ def test_a_task_whose_time_limit_in_gevent_ends_before_its_record_is_released(si
     assert (site.tasks(state="ready"), task.AsyncResult(request.id).state) == (["charge"], "PENDING")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("flag", [True, 0])
 def test_a_task_whose_record_arrives_during_a_cold_shutdown_returns_unstarted(site, task, monkeypatch, flag):
     monkeypatch.setattr("celery.worker.request.trace_task_ret", trace := Mock())

@@ -54,6 +54,7 @@ def reasons(site):
     return [letter.nack_reason or letter.dead_letter.reason for letter in site.client.peek("dead").messages]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("options", "error", "reason"),
     [
@@ -78,6 +79,7 @@ def test_a_reject_always_has_its_reason_and_only_the_option_or_a_crash_replaces_
     assert site.tasks() == []
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("by", ["id", "stamp"])
 @pytest.mark.parametrize("then", ["expires", "fails"])
 def test_a_task_that_was_revoked_on_request_is_no_dead_letter(site, by, then):
@@ -99,6 +101,7 @@ def test_an_expired_task_that_returns_is_a_dead_letter_again(site):
     assert ["expired: " in reason for reason in reasons(site)] == [True, True]
 
 
+@pytest.mark.sweep
 def test_a_task_that_is_retried_after_its_process_died_is_a_dead_letter_only_at_the_end(site):
     (task := define_task(site, retry_on_worker_lost=True, max_retries=1, default_retry_delay=0)).delay()
     for count in (0, 1):
@@ -135,6 +138,7 @@ def test_a_task_is_settled_in_any_pool_if_the_main_process_cannot_store_its_fail
     assert (reasons(site), site.tasks()) == (["rejected: ConnectionError: down"], [])
 
 
+@pytest.mark.sweep
 def test_a_task_that_exceeds_its_time_limit_is_a_dead_letter(site):
     (task := define_task(site)).delay()
     with next_request(task) as request:
@@ -142,6 +146,7 @@ def test_a_task_that_exceeds_its_time_limit_is_a_dead_letter(site):
     assert reasons(site) == ["rejected: TimeLimitExceeded: 3 s"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("method", ["on_unknown_task", "on_unknown_message", "on_invalid_task", "on_decode_error"])
 def test_a_message_that_the_worker_cannot_run_is_a_dead_letter_with_a_reason(site, method):
     (task := define_task(site, reject_failures=False)).delay()
@@ -170,6 +175,7 @@ def handling(task, body, handle, **headers):
     state.reset_state()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("body", "headers"),
     [([[1], {}], {"id": "1"}), (7, {"id": "1"}), ('{"args": []}', {"id": "1"}), ([[], {}, None], {})],

@@ -27,6 +27,7 @@ def held_back(site, monkeypatch):
     return site
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("protocol", [1, 2])
 @pytest.mark.parametrize("route", ROUTES)
 def test_a_running_task_sends_its_retry_its_next_step_and_other_tasks(held_back, route, protocol):

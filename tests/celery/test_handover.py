@@ -63,6 +63,7 @@ def test_a_task_that_arrives_for_a_cancelled_consumer_is_kept(site):
     assert (messages, site.tasks()) == ([], ["job"])
 
 
+@pytest.mark.sweep
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_a_forked_child_leaves_the_tasks_of_its_parent_alone(site):
     app, held = site.app(), []

@@ -25,6 +25,7 @@ def test_a_supported_celery_has_every_name_and_frame(patched):
     assert sorted(set(patched)) == NAMES
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", NAMES)
 def test_a_missing_name_turns_off_exactly_the_protections_that_need_it(patched, monkeypatch, name):
     path, attribute = re.split(r"[.:](?=\w+$)", name)

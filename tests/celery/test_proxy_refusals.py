@@ -25,6 +25,7 @@ def proxy(site):
         yield proxy
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("status", "path"), [(404, r"/topics/shop\.key\."), (403, r"/topics\?")])
 def test_a_task_is_not_sent_to_only_some_of_its_queues(site, proxy, status, path):
     shop = Exchange("shop", "topic")
@@ -36,6 +37,7 @@ def test_a_task_is_not_sent_to_only_some_of_its_queues(site, proxy, status, path
             connection.Producer().publish("task", exchange=shop, routing_key="shop")
 
 
+@pytest.mark.sweep
 def test_a_worker_receives_again_after_a_proxy_has_refused_its_leases(site, proxy, monkeypatch):
     monkeypatch.setattr(receiver, "_MISSING_QUEUE_SECONDS", 0.01)
     app = site.app()

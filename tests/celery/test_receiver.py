@@ -98,6 +98,7 @@ async def test_a_cancelled_consumer_releases_the_task_that_waits_for_room(client
         assert (await tasks(client, "ready", "other"), await tasks(client, "leased")) == ({"x": 0}, {"a": 0})
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("verb", ["ack", "reject"])
 @with_memory_node
 async def test_a_settlement_during_an_outage_is_sent_after_it(client, monkeypatch, verb):
@@ -198,6 +199,7 @@ async def test_a_worker_continues_if_another_worker_has_taken_its_suspect(client
         assert celery.names == "xy"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_started", [False, True])
 @with_memory_node
 async def test_a_cancelled_consumer_releases_its_suspect_unless_it_runs(client, has_started):

@@ -36,6 +36,7 @@ def test_a_reused_task_id_is_sent_again(site):
     assert site.tasks() == ["add"] * 2
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("reconnects", [True, False])
 def test_the_error_of_a_task_that_may_be_stored_says_so_after_all_retries(site, monkeypatch, reconnects):
     app = site.app()
@@ -52,6 +53,7 @@ def test_the_error_of_a_task_that_may_be_stored_says_so_after_all_retries(site, 
         app.send_task("add", retry_policy={"max_retries": 2, "interval_start": 0, "interval_step": 0})
 
 
+@pytest.mark.sweep
 def test_the_refusal_of_a_retry_says_that_the_task_may_be_stored(site, monkeypatch):
     app = site.app()
     app.send_task("add")

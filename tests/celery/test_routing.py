@@ -87,6 +87,7 @@ async def test_a_declaration_keeps_the_settings_of_a_queue_that_was_created_mean
         assert (await client.queue_settings(queue))["max_failures"] == 7
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_held_first", [False, True])
 @with_memory_node
 async def test_a_temporary_queue_is_restored_until_its_last_consumer_leaves_and_never_after(client, is_held_first):
@@ -115,6 +116,7 @@ async def leave_behind(client, name, monkeypatch):
         await listener(client, name).renew()
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_a_sweep_removes_any_number_of_abandoned_queues(client, monkeypatch):
     for number in range(12):
@@ -218,6 +220,7 @@ async def test_a_temporary_queue_that_never_got_its_token_is_removed_too(client)
     assert await names(client) == []
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_renewals_end_without_an_error_when_the_client_closes_at_the_exit_of_a_program(client, caplog):
     await listener(client).join()

@@ -113,6 +113,7 @@ async def crash(client, worker):
     return await numbers(client, "jobs"), await numbers(client, "jobs.dead")
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_quick_tasks_share_their_records_and_a_crash_leaves_few_that_have_not_run(client):
     async with working(client, "a" * 450) as worker:
@@ -127,6 +128,7 @@ async def test_quick_tasks_share_their_records_and_a_crash_leaves_few_that_have_
     assert 0 < len(dead - set(worker.started)) <= 8 * WRITE_SECONDS / 0.001
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_slow_tasks_are_not_recorded_ahead(client):
     async with working(client, "a" * 30) as worker:
@@ -135,6 +137,7 @@ async def test_slow_tasks_are_not_recorded_ahead(client):
     assert (waiting, worker.link.reasons) == (set(range(20, 30)), [STARTED_ONCE] * 20)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("known", "other"), [("a", "late"), (None, None)])
 @with_memory_node
 async def test_only_a_name_that_has_started_without_acks_late_is_recorded_ahead(client, known, other):
@@ -144,6 +147,7 @@ async def test_only_a_name_that_has_started_without_acks_late_is_recorded_ahead(
     assert waiting == set(range(100, 150))
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_the_records_behind_a_long_task_are_withdrawn_and_made_again_at_their_turn(client):
     async with working(client, "a" * 200) as worker:
@@ -158,6 +162,7 @@ async def test_the_records_behind_a_long_task_are_withdrawn_and_made_again_at_th
     assert (worker.started, worker.skipped) == (list(range(200)), [])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("count", [90, 95, 100, 105])
 @with_memory_node
 async def test_a_worker_that_stops_returns_the_tasks_that_it_has_recorded_ahead(client, count):
@@ -166,6 +171,7 @@ async def test_a_worker_that_stops_returns_the_tasks_that_it_has_recorded_ahead(
     assert await numbers(client, "jobs", "ready") == set(range(count, 300))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("verb", ["nack", "back off", "release"])
 @with_memory_node
 async def test_a_task_that_celery_returns_before_its_start_is_no_dead_letter(client, verb):
@@ -184,6 +190,7 @@ async def test_a_task_that_the_pool_drops_after_its_record_returns(client):
     assert await numbers(client, "jobs", "ready") == {0}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("fault", ["down", "lost response", "refused"])
 @with_memory_node
 async def test_without_a_record_one_task_waits_and_then_all_return(client, fault):
@@ -211,6 +218,7 @@ async def test_an_outage_leaves_no_dead_letter(client):
     assert (worker.skipped, worker.started) == ([0], [0])
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_a_withdrawal_that_arrives_late_cannot_repeat_a_task(client):
     async with working(client, "a" * 110) as worker:
@@ -228,6 +236,7 @@ async def test_a_withdrawal_that_arrives_late_cannot_repeat_a_task(client):
     assert worker.started[-1] in dead
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("end", ["cancellation", "purge", "deletion", "expiry"])
 @with_memory_node
 async def test_a_waiting_task_that_the_worker_has_lost_does_not_start(client, end):
@@ -245,6 +254,7 @@ async def test_a_waiting_task_that_the_worker_has_lost_does_not_start(client, en
     assert (worker.started, worker.skipped) == ([], [0])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(30))
 @with_memory_node
 async def test_whenever_a_worker_crashes_no_task_has_started_twice_or_returns_after_its_start(client, seed):

@@ -42,6 +42,7 @@ async def leased(client):
     return (await client.peek("jobs", state="leased")).messages
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_a_started_task_makes_room_only_with_the_ack_of_celery_and_keeps_its_lease(client):
     await client.define_queue("dead", {})
@@ -58,6 +59,7 @@ async def test_a_started_task_makes_room_only_with_the_ack_of_celery_and_keeps_i
     assert (list(await tasks(client, "any")), await tasks(client, "any", "dead")) == (["b", "c"], {})
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_early_ack", [False, True])
 @with_memory_node
 async def test_a_started_task_outlasts_its_channel(client, has_early_ack):
@@ -73,6 +75,7 @@ async def test_a_started_task_outlasts_its_channel(client, has_early_ack):
     assert list(await tasks(client, "any", "dead")) == ["a"]
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_an_outage_neither_repeats_nor_fails_a_started_task(client, monkeypatch):
     await send(client, "ab")
@@ -90,6 +93,7 @@ async def test_an_outage_neither_repeats_nor_fails_a_started_task(client, monkey
     assert (celery.names, (await client.stats("jobs"))["totals"]["acked"]) == ("ab", 2)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_expired", [False, True])
 @with_memory_node
 async def test_after_a_suspension_only_the_cluster_ends_the_lease_of_a_task(client, monkeypatch, has_expired):
@@ -110,6 +114,7 @@ async def test_after_a_suspension_only_the_cluster_ends_the_lease_of_a_task(clie
         assert celery.names == "ab"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(5))
 @with_memory_node
 async def test_tasks_with_late_acks_that_run_during_a_long_outage_are_not_repeated(client, monkeypatch, seed):
@@ -127,6 +132,7 @@ async def test_tasks_with_late_acks_that_run_during_a_long_outage_are_not_repeat
     assert (celery.names, (await client.stats("jobs"))["totals"]["acked"]) == ("abc", 3)
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_a_prefetched_task_whose_worker_was_cut_off_from_a_working_cluster_runs_once(client, monkeypatch):
     await send(client, "a")
@@ -164,6 +170,7 @@ async def test_a_suspect_that_has_started_once_lets_other_tasks_start(client):
         assert celery.names == "ab"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(20))
 @with_memory_node
 async def test_each_started_task_is_acked_or_a_dead_letter_and_is_never_received_again(client, seed):

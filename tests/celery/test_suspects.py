@@ -35,6 +35,7 @@ def take(connection, held):
     return held[-1]
 
 
+@pytest.mark.sweep
 def test_only_the_task_that_crashes_its_worker_alone_becomes_a_dead_letter(site, app):
     app.send_task("fresh")
     held = []
@@ -52,6 +53,7 @@ def test_only_the_task_that_crashes_its_worker_alone_becomes_a_dead_letter(site,
     assert (dead.attributes["task"], DIED_ALONE in str(dead)) == ("poison", True)
 
 
+@pytest.mark.sweep
 def test_a_suspect_that_waits_for_a_subtask_does_not_block_it_forever(site, app, monkeypatch):
     held = []
     with app.connection() as connection, connection.Consumer([Queue("celery")], on_message=held.append):
@@ -64,6 +66,7 @@ def test_a_suspect_that_waits_for_a_subtask_does_not_block_it_forever(site, app,
         assert sorted(site.tasks(state="leased")) == ["good", "subtask"]
 
 
+@pytest.mark.sweep
 def test_no_task_starts_while_a_suspect_waits_behind_it_in_the_same_lease(site, app):
     app.send_task("urgent", priority=9)
     held = []
@@ -72,6 +75,7 @@ def test_no_task_starts_while_a_suspect_waits_behind_it_in_the_same_lease(site, 
         assert site.tasks(state="leased") == ["poison"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("acks", ["late", "early"])
 def test_a_suspect_waits_in_the_cluster_until_the_tasks_of_other_queues_have_finished(site, app, monkeypatch, acks):
     def deliveries():
@@ -96,6 +100,7 @@ def test_a_suspect_waits_in_the_cluster_until_the_tasks_of_other_queues_have_fin
         assert take(connection, held).headers["task"] == "poison"
 
 
+@pytest.mark.sweep
 def test_a_task_that_was_leased_just_before_the_turn_of_a_suspect_does_not_start(site, app, monkeypatch):
     async def read_commands(_):
         """Only the first task waits here, until the suspect runs."""

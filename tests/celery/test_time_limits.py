@@ -50,11 +50,13 @@ def active(age_seconds, of_call=(None, None), of_task=(None, None)):
     return SimpleNamespace(time_start=NOW - age_seconds, time_limits=of_call, task=task)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("running", [active(5), active(5, (900, 800)), active(5, (None, 2))])
 def test_the_wait_outlasts_a_failover_if_no_limit_ends_in_it(wait_seconds, running):
     assert wait_seconds(running) == TIMEOUT_SECONDS
 
 
+@pytest.mark.sweep
 def test_the_limit_of_a_call_overrides_that_of_its_task_and_that_of_the_worker(wait_seconds):
     assert 18 < wait_seconds(active(1, (20, None), (10, None)), timeout=5) < 19
     assert 8 < wait_seconds(active(1, of_task=(10, None)), timeout=5) < 9
@@ -66,6 +68,7 @@ def test_a_limit_that_is_a_moment_away_leaves_time_for_a_normal_write(wait_secon
     assert 0.2 < wait_seconds(active(4.999, (5, None))) < 0.3
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(5))
 def test_the_wait_ends_shortly_before_the_next_limit_of_any_running_task(wait_seconds, seed):
     random = Random(seed)

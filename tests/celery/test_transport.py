@@ -23,12 +23,14 @@ from tests.celery.helpers import SHOP, receive
 ROUTED = [Queue("one", SHOP, "a.*"), Queue("many", [binding(SHOP, "a.#"), binding(SHOP, "b")])]
 
 
+@pytest.mark.sweep
 def test_a_task_is_readable_and_has_the_clusters_delay(site):
     site.app().send_task("shop.add", [1, 2], {"to": "Zoë"}, countdown=900)
     [message] = site.client.peek("celery", state="delayed").messages
     assert all(text in json.dumps(message.body, ensure_ascii=False)[:120] for text in ("shop.add", "1, 2", "Zoë"))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("options", [{"unknown": object()}, {"serializer": "pickle"}, {"compression": "zlib"}])
 def test_arguments_and_headers_keep_their_values(site, options):
     app, now = site.app(), datetime.now(UTC)
@@ -44,6 +46,7 @@ def test_an_undecodable_file_name_is_a_valid_argument(site):
         assert receive(connection, [Queue("celery")], 1)[0].payload[:2] == [["caf\udce9"], {"to": "\udce9"}]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("value", [math.inf, "caf\udce9", {"__type__": "unknown", "__value__": 1}])
 def test_a_header_that_is_no_standard_json_keeps_its_value(site, value):
     (app := site.app()).send_task("job", headers={"odd": value, "at": (now := datetime.now(UTC))})
@@ -52,6 +55,7 @@ def test_a_header_that_is_no_standard_json_keeps_its_value(site, value):
     assert (message.headers["odd"], message.headers["at"]) == (value, now)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("serializer", ["json", "pickle"])
 def test_arguments_just_below_the_limit_fit(site, serializer):
     rows = [{"id": secrets.token_hex(4), "state": "paid"} for _ in range(27_000)]  # 999 kB as JSON
@@ -60,6 +64,7 @@ def test_arguments_just_below_the_limit_fit(site, serializer):
         assert receive(connection, [Queue("celery")], 1)[0].payload[0][0] == rows
 
 
+@pytest.mark.sweep
 def test_a_reply_may_exceed_the_size_limit(site):
     app, reply = site.app(), {"worker": secrets.token_urlsafe(2**20) + '"é'}
     with app.connection() as connection:
@@ -84,6 +89,7 @@ def test_a_large_task_that_celery_has_compressed_is_not_compressed_again():
     assert Message(**envelope.unpack(packed.body)).body == b"x" * 2**20
 
 
+@pytest.mark.sweep
 def test_a_refused_event_does_not_take_others_with_it(site):
     declare(app := site.app())
     with app.events.default_dispatcher() as events:
@@ -106,6 +112,7 @@ def test_a_retry_policy_does_not_break_later_connections(site):
         assert receive(connection, [Queue("celery")], 1)
 
 
+@pytest.mark.sweep
 def test_a_worker_starts_if_its_revoked_tasks_are_too_many_to_send(site, caplog):
     revoked = random.Random(0).randbytes(2**20).hex()  # too large even when it is compressed
     site.app().control.broadcast("hello", {"from_node": "worker", "revoked": {revoked: 1}})
@@ -129,6 +136,7 @@ def test_a_full_cluster_fails_a_command_and_does_not_block_a_reply(site, monkeyp
     wait_until(lambda: len(refused) == 2, 120, "the reply is being sent")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("reverse", "order"), [(False, "950"), (True, "059")])
 def test_priorities(site, reverse, order):
     app = site.app(options={"reverse_priorities": reverse})
@@ -137,6 +145,7 @@ def test_priorities(site, reverse, order):
     assert site.tasks(state="ready") == list(order)
 
 
+@pytest.mark.sweep
 def test_a_topic_exchange_routes_exactly_and_refuses_a_task_without_a_queue(site):
     declare(site.app(task_queues=ROUTED))
     app = site.app(
@@ -149,6 +158,7 @@ def test_a_topic_exchange_routes_exactly_and_refuses_a_task_without_a_queue(site
     assert (site.tasks("one"), site.tasks("many")) == (["a.x"], ["a", "a.x", "a.x.y", "b"])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", ["direct", "topic"])
 def test_a_slow_bind_keeps_the_key_that_was_bound_meanwhile(site, monkeypatch, kind):
     async def subscribe_late(client, *arguments):
@@ -168,6 +178,7 @@ def test_a_slow_bind_keeps_the_key_that_was_bound_meanwhile(site, monkeypatch, k
     assert site.tasks("one") == ["fast", "slow", "fast"]
 
 
+@pytest.mark.sweep
 def test_exchanges_with_similar_names_share_no_bindings(site):
     names = "auth", "auth.key", "auth.key.rotation"
     declare(app := site.app(task_queues=[Queue(name, Exchange(name, "topic"), "#") for name in names]))
@@ -175,6 +186,7 @@ def test_exchanges_with_similar_names_share_no_bindings(site):
     assert [site.tasks(name) for name in names] == [["job"], [], []]
 
 
+@pytest.mark.sweep
 def test_the_default_exchange_needs_no_further_grant(site):
     declare(site.app())
     site.app("produce:celery").send_task("job", exchange="celery", routing_key="celery")
@@ -190,6 +202,7 @@ def test_every_listener_gets_a_broadcast(site):
         assert [receive(each, [queue], 1)[0].headers["task"] for each in (first, second)] == ["reload"] * 2
 
 
+@pytest.mark.sweep
 def test_a_refused_task_or_declaration_raises(site):
     with pytest.raises(OperationalError, match="cannot create the queue celery"):
         site.app("produce:celery").send_task("job")
@@ -200,6 +213,7 @@ def test_a_refused_task_or_declaration_raises(site):
     assert site.tasks() == []
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("method", "route"), [("enqueue", {"queue": "celery"}), ("transact", {"queue": "one", "routing_key": "a.b"})]
 )
@@ -218,6 +232,7 @@ def test_a_publish_that_kombu_repeats_is_stored_once(site, monkeypatch, method, 
     assert site.tasks(route["queue"]) == ["first", "retry with the same id"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("settings", "text"),
     [
@@ -246,6 +261,7 @@ def test_a_task_does_not_overtake_a_revoke(site, monkeypatch):
     assert first.payload["method"] == "revoke"
 
 
+@pytest.mark.sweep
 def test_a_later_task_does_not_overtake_its_revoke(site, monkeypatch):
     """The consumer has already checked for commands, before it delivered the first task."""
 
@@ -267,6 +283,7 @@ def test_a_later_task_does_not_overtake_its_revoke(site, monkeypatch):
     assert "task" not in messages[1].headers
 
 
+@pytest.mark.sweep
 def test_a_busy_queue_does_not_starve_another_and_the_prefetch_limit_holds(site):
     app, held, served = site.app(), [], []
     for queue in "a" * 10 + "b" * 10:
@@ -284,6 +301,7 @@ def test_a_busy_queue_does_not_starve_another_and_the_prefetch_limit_holds(site)
             assert len(served) < 200
 
 
+@pytest.mark.sweep
 def test_a_message_of_another_program_is_kept(site):
     site.client.queue("celery").enqueue("hello")
     (app := site.app()).send_task("job")

@@ -28,6 +28,7 @@ def not_valid(judgement: Analysis) -> dict[str, str]:
     return {name: verdict.outcome for name, verdict in judgement.verdicts.items() if verdict.outcome != "valid"}
 
 
+@pytest.mark.sweep
 @many
 @given(chance=st.randoms(use_true_random=False), steps=st.integers(0, 120))
 def test_the_history_of_a_correct_cluster_passes(tmp_path: Path, chance: random.Random, steps: int) -> None:
@@ -336,6 +337,7 @@ def cancelled(tmp_path: Path, *came: str, by: str | None = "", is_part_left: boo
     return not_valid(judged(tmp_path, end(model)))
 
 
+@pytest.mark.sweep
 def test_a_cancelled_batch_ends_once_and_without_success(tmp_path: Path) -> None:
     violated = {"cancelled-batches": "violated"}
     assert cancelled(tmp_path, "after", "failed") == {}
@@ -374,6 +376,7 @@ def failed_fast(tmp_path: Path, *came: str, end_of_part: str = "dead", names: st
     return not_valid(judged(tmp_path, end(model))).get("fail-fast-batches")
 
 
+@pytest.mark.sweep
 def test_a_failed_part_leads_to_one_error_callback_that_names_its_dead_letter(tmp_path: Path) -> None:
     assert failed_fast(tmp_path, "failed") is None
     assert failed_fast(tmp_path, "default", "succeeded", end_of_part="acked") is None
@@ -402,6 +405,7 @@ def chained(tmp_path: Path, *came: str, is_acked: bool = True) -> str | None:
     return not_valid(judged(tmp_path, end(model))).get("chains")
 
 
+@pytest.mark.sweep
 def test_a_chain_sends_the_messages_of_its_outcome_once(tmp_path: Path) -> None:
     assert chained(tmp_path, "succeeded", "always") is None
     assert chained(tmp_path, "failed", "always", is_acked=False) is None

@@ -47,6 +47,7 @@ def ack(at: int, fence: int) -> list[AnyLine]:
     return operation(at, "ack", {"receipts": [f"1.{fence}.0"]}, {"results": [{"status": "done"}]})
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("operations", "violated"),
     [

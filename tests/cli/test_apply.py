@@ -73,6 +73,7 @@ async def export_and_plan(raftq: Raftq, *flags: str) -> tuple[dict[str, Any], st
     return tomllib.loads(exported.out), exported.error
 
 
+@pytest.mark.sweep
 async def test_a_plan_comes_before_every_change_and_is_empty_afterwards(raftq: Raftq, client: AsyncClient) -> None:
     planned = await apply(raftq, SHOP, "--dry-run")
     assert planned.code == Exit.CHANGES_PLANNED == 41
@@ -107,6 +108,7 @@ async def test_an_operators_change_of_another_setting_stays(raftq: Raftq, client
     assert (state["rate_limit"], state["max_leased"], state["lease_seconds"]) == (10, 3, 30)
 
 
+@pytest.mark.sweep
 async def test_no_queue_or_topic_is_deleted_and_no_pause_ends(raftq: Raftq, client: AsyncClient) -> None:
     await apply(raftq, SHOP)
     await client.pause("mails")
@@ -199,6 +201,7 @@ async def test_a_failed_run_says_what_was_done_and_deletes_nothing(raftq: Raftq,
     assert (await raftq("schedules", "show", "shop.old")).code == 0
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("text", "cause"),
     [
@@ -228,6 +231,7 @@ async def test_a_conflict_is_refused_before_the_first_write(
     assert cause in ended.error
 
 
+@pytest.mark.sweep
 async def test_a_shorter_retention_discards_only_with_the_flag(raftq: Raftq, node: Node, client: AsyncClient) -> None:
     await client.define_queue("mails", {"partitions": 2})
     await client.queue("mails").enqueue("old")
@@ -259,6 +263,7 @@ async def test_an_empty_export_says_so(raftq: Raftq, client: AsyncClient) -> Non
     assert (await raftq("export", "--name", "shop")).error == ""
 
 
+@pytest.mark.sweep
 async def test_a_shorter_retention_discards_delayed_retries_only_with_the_flag(
     raftq: Raftq, client: AsyncClient
 ) -> None:
@@ -310,6 +315,7 @@ async def test_only_subscriptions_to_the_files_topics_are_removed(
     assert (await client.subscriptions("sales"), len(await client.subscriptions("sns"))) == ([], 1)
 
 
+@pytest.mark.sweep
 async def test_an_sns_subscription_is_neither_exported_nor_removed(
     raftq: Raftq, node: Node, client: AsyncClient
 ) -> None:
@@ -352,6 +358,7 @@ async def test_removing_the_dead_letter_queue_needs_the_flag_if_a_retry_is_beyon
     assert (refused.code, "DISCARDS up to 1 delayed retry" in refused.out) == (Exit.USAGE, True)
 
 
+@pytest.mark.sweep
 async def test_the_refusal_of_a_group_limit_prints_the_commands_that_move_the_messages(
     raftq: Raftq, client: AsyncClient
 ) -> None:
@@ -366,6 +373,7 @@ async def test_the_refusal_of_a_group_limit_prints_the_commands_that_move_the_me
     assert "`raftq move --namespace default mails --to mails-unlimited`" in ended.error
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("partitions", [None, 2])
 async def test_the_group_limit_is_not_removed_while_a_group_is_paused(
     raftq: Raftq, client: AsyncClient, partitions: int | None
@@ -391,6 +399,7 @@ async def test_without_cronsim_an_alias_is_still_no_change(raftq: Raftq, monkeyp
     assert (await apply(raftq, SHOP, "--dry-run")).code == 0
 
 
+@pytest.mark.sweep
 async def test_an_export_has_an_empty_plan_and_builds_the_same_namespace(raftq: Raftq, client: AsyncClient) -> None:
     await apply(raftq, SHOP)
     await client.define_queue("orders", {"partitions": 2, "dead_letter_queue": "mails.dead"})
@@ -425,6 +434,7 @@ async def test_an_export_says_what_it_skips(raftq: Raftq, client: AsyncClient) -
     ]
 
 
+@pytest.mark.sweep
 async def test_the_files_of_the_manual_can_be_applied(raftq: Raftq, client: AsyncClient) -> None:
     base, staging = [block.text for block in of(ROOT / "docs/writing-jobs/apply.md") if block.language == "toml"]
     (raftq.folder / "queues.toml").write_text(base)
@@ -450,6 +460,7 @@ def example_of(kind: inspect.Type) -> Any:
     return {inspect.BoolType: True, inspect.StrType: "other"}[type(kind)]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "setting",
     [
@@ -483,6 +494,7 @@ async def test_the_test_server_applies_a_file(raftq_server: Server, tmp_path: Pa
         raftq_server.apply(tmp_path / "queues.toml", tmp_path / "wrong.toml")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "rest", ['[topics."a.sales"]', 'prefix = "a."', '[queues.b]\nsubscriptions = { "a.sales" = {} }']
 )
@@ -497,6 +509,7 @@ async def test_the_plan_shows_a_subscribed_queue_that_has_left_the_file(raftq: R
     assert "a.old" not in (await apply(raftq, rest)).out
 
 
+@pytest.mark.sweep
 async def test_a_later_file_switches_a_schedule_off(raftq: Raftq, client: AsyncClient) -> None:
     async def override(text: str, flag: str = "--yes") -> int:
         (raftq.folder / "staging.toml").write_text(text)

@@ -47,6 +47,7 @@ def test_a_file_means_the_same_however_it_was_saved(tmp_path: Path, saved: bytes
     assert declared.schedules["digest"]["message"]["body"].text.decode() == '"Grüße\\nAda"'
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("text", "line", "cause"),
     [
@@ -92,6 +93,7 @@ def test_an_error_names_the_file_the_line_and_the_cause(tmp_path: Path, text: st
     assert cause in str(raised.value)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("content", "cause"),
     [

@@ -52,6 +52,7 @@ async def test_each_queue_is_planned_by_its_own_limits(raftq: Raftq, client: Asy
     assert {name: change["action"] for name, change in reset.items()} == {"mails": "change", "reports": "create"}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("value", ["60", '"default"'])
 async def test_the_limits_of_a_queue_are_read_once(
     raftq: Raftq, client: AsyncClient, reads: Counter[str], value: str

@@ -17,6 +17,7 @@ from tests.cli.archive_helpers import archived  # noqa: F401 - fixtures
 from tests.cli.conftest import Raftq
 
 
+@pytest.mark.sweep
 async def test_finished_messages_are_listed_shown_and_found(raftq: Raftq, archived: list[str]) -> None:
     assert "mails uses most of it" in (await raftq("archive")).out
     listed = await raftq(
@@ -33,6 +34,7 @@ async def test_finished_messages_are_listed_shown_and_found(raftq: Raftq, archiv
         assert (hit["queue"], hit["id"], hit["state"]) == ("mails", archived[1], "acked")
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("archived")
 @pytest.mark.parametrize("settings", [(), ("--result-seconds", "1h"), ("--partitions", "2", "--result-seconds", "1h")])
 @pytest.mark.parametrize("end", ["ack", "reject"])
@@ -60,6 +62,7 @@ async def test_an_id_alone_shows_the_call_logs_and_tracebacks_in_every_state(
     assert "give the id of a message" in (await raftq("messages", "show", "exports")).error
 
 
+@pytest.mark.sweep
 async def test_a_queue_keeps_less_and_is_forgotten_after_a_confirmation(raftq: Raftq, archived: list[str]) -> None:
     assert (await raftq("queues", "set", "mails", "--archive", "off")).code == 0
     assert (await raftq("queues", "show", "mails", "--json")).json["archive"] == "off"
@@ -79,6 +82,7 @@ async def test_without_an_archive_the_commands_say_how_to_turn_it_on(raftq: Raft
     assert "archive is off" in (await raftq("queues", "undelete", "mails")).error
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("archived")
 async def test_a_replay_asks_first_and_a_relative_time_is_the_same_replay(raftq: Raftq) -> None:
     command = ("archive", "replay", "mails", "--since", "2h ago")
@@ -91,6 +95,7 @@ async def test_a_replay_asks_first_and_a_relative_time_is_the_same_replay(raftq:
     assert "cannot be undone" in (await raftq("queues", "delete", "mails")).error
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("archived")
 @pytest.mark.parametrize(("choice", "count"), [("skip", 0), ("send", 2)])
 async def test_a_second_replay_of_the_same_jobs_needs_a_choice(raftq: Raftq, choice: str, count: int) -> None:
@@ -132,6 +137,7 @@ async def _finish_time(raftq: Raftq) -> datetime:
     return datetime.fromtimestamp(message["finished_at_ms"] // 1000, UTC)
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("archived")
 async def test_an_end_includes_the_whole_second_that_it_names(raftq: Raftq) -> None:
     listed = f"{await _finish_time(raftq):%Y-%m-%d %H:%M:%SZ}"
@@ -158,6 +164,7 @@ async def test_the_undo_of_an_empty_deletion_names_the_purge_before_it(raftq: Ra
     assert "An earlier purge removed 2 messages of mails" in undo.error
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("archived")
 async def test_one_message_is_counted_in_the_singular(raftq: Raftq) -> None:
     replay, undo = ("archive", "replay", "other"), ("queues", "undelete", "other")
@@ -180,6 +187,7 @@ async def test_a_replay_says_that_a_purge_was_too_large_for_the_archive(raftq: R
     assert "ready at once" not in ended.error
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("archived")
 async def test_forget_waits_for_a_sweep_that_outlasts_a_request(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> None:
     def take_a_step(view, real=View.is_erasing):
@@ -199,12 +207,14 @@ async def test_forget_waits_for_a_sweep_that_outlasts_a_request(raftq: Raftq, mo
     assert (states[:2], states[-1]) == ([True, True], False)
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("archived")
 async def test_a_search_says_if_the_archive_keeps_no_bodies(raftq: Raftq) -> None:
     await raftq("queues", "set", "mails", "--archive", "no-bodies")
     assert "keeps no bodies of mails" in (await raftq("archive", "list", "mails", "--text", "zoe")).error
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("archived")
 async def test_a_job_that_has_succeeded_after_a_redrive_still_shows_its_errors(raftq: Raftq) -> None:
     await raftq("queues", "create", "exports", "--dead-letter-queue", "dead", "--max-failures", "1")

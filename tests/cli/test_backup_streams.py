@@ -33,6 +33,7 @@ async def test_standard_output_gets_the_backup_and_nothing_else(raftq: Raftq, ba
     assert not (raftq.folder / "-").exists()
 
 
+@pytest.mark.sweep
 async def test_a_backup_that_breaks_off_fails(raftq: Raftq) -> None:
     raftq.node.backup_body, raftq.node.backup_fault = bytes(300_000), OSError("disk")
     process = await raftq.start("backup", "-")
@@ -73,6 +74,7 @@ async def test_a_restore_reads_standard_input_and_pipes(raftq: Raftq, backup: by
     assert {path.name for path in (raftq.folder / "b").iterdir()} >= {"cluster.json", "n1", "n2"}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kept", [0, 30, 200, -1])
 async def test_a_part_of_a_backup_is_not_restored(raftq: Raftq, backup: bytes, kept: int) -> None:
     ended = await raftq("restore", "-", "--data", "a", stdin=backup[:kept])

@@ -4,6 +4,8 @@ import asyncio
 from contextlib import nullcontext
 from unittest import mock
 
+import pytest
+
 from raftq import AsyncClient, NewMessage, NextMessage
 from raftq.node.exit_codes import Exit
 from tests.cli.conftest import Raftq
@@ -15,6 +17,7 @@ async def work(client: AsyncClient, count: int) -> None:
     await client.ack("parts", [message.receipt for message in messages], results=results)
 
 
+@pytest.mark.sweep
 async def test_a_batch_is_followed_with_a_bar_until_its_results_can_be_read(raftq: Raftq) -> None:
     assert "there are no batches" in (await raftq("batches", "list")).error
     async with AsyncClient(raftq.node.url) as client:
@@ -76,6 +79,7 @@ async def test_show_names_the_queue_message_and_worker_that_a_batch_waits_for(ra
     assert (part["queue"], part["id"], part["worker"]) == ("resize", held.id, held.worker)
 
 
+@pytest.mark.sweep
 async def test_a_cancelled_batch_is_shown_as_cancelled(raftq: Raftq) -> None:
     async with AsyncClient(raftq.node.url) as client:
         await client.batch("import").create()

@@ -8,6 +8,7 @@ async def bodies(raftq: Raftq) -> list[object]:
     return [message["body"] for message in (await raftq("messages", "peek", "jobs", "--json")).json["messages"]]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("stdin", "body"),
     [
@@ -58,6 +59,7 @@ async def test_after_two_hyphens_everything_is_text(raftq: Raftq) -> None:
     assert await bodies(raftq) == ["-", "–delay", "-5"]  # noqa: RUF001
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("arguments", "line"),
     [

@@ -97,6 +97,7 @@ def findings(ended: Ended) -> list[tuple[str, str, dict[str, int]]]:
 MISSING = "`send` would reject the body: missing field `language`"
 
 
+@pytest.mark.sweep
 async def test_a_new_required_field_is_an_error_for_messages_in_every_state(
     raftq: Raftq, client: AsyncClient, release: Any
 ) -> None:
@@ -120,6 +121,7 @@ async def test_a_new_required_field_is_an_error_for_messages_in_every_state(
     assert "ada@" in (await raftq(*example.split())).out
 
 
+@pytest.mark.sweep
 async def test_an_empty_queue_is_checked_against_its_archive(
     raftq: Raftq, client: AsyncClient, release: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -135,6 +137,7 @@ async def test_an_empty_queue_is_checked_against_its_archive(
     assert (await raftq("check", "release:worker", "--strict")).out.startswith("ok       mails: 2 recent\n")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("mode", "reason"), [("off", "is off"), ("no-bodies", "has no bodies")])
 async def test_a_check_without_archived_bodies_is_incomplete(
     raftq: Raftq, client: AsyncClient, release: Any, mode: Any, reason: str
@@ -162,6 +165,7 @@ async def test_a_check_only_reads(raftq: Raftq, client: AsyncClient, release: An
     assert (ended.code, methods) == (40, {"GET"})
 
 
+@pytest.mark.sweep
 async def test_a_renamed_required_field_is_an_error_and_a_renamed_optional_field_a_warning(
     raftq: Raftq, client: AsyncClient, release: Any
 ) -> None:
@@ -190,6 +194,7 @@ async def test_a_renamed_kind_is_an_error(raftq: Raftq, client: AsyncClient, rel
     ]
 
 
+@pytest.mark.sweep
 async def test_a_schedule_of_a_deleted_handler_is_an_error(raftq: Raftq, client: AsyncClient, release: Any) -> None:
     """demarche-numerique/demarche.numerique.gouv.fr#13297."""
     await schedule(client, "cleanup", None, queue="shop.cleanup")
@@ -222,6 +227,7 @@ async def test_a_schedule_of_a_topic_counts_if_the_subscription_matches(
     assert (await raftq(*example.split())).code == 0
 
 
+@pytest.mark.sweep
 async def test_partitions_are_scanned_up_to_the_limit(raftq: Raftq, client: AsyncClient, release: Any) -> None:
     await client.define_queue("mails", {"partitions": 3, "dead_letter_queue": "dead"})
     for group in "abcdefg":
@@ -234,6 +240,7 @@ async def test_partitions_are_scanned_up_to_the_limit(raftq: Raftq, client: Asyn
     assert (error[2]["waiting"], incomplete[0], "--limit" in incomplete[1]) == (5, "incomplete", True)
 
 
+@pytest.mark.sweep
 async def test_a_shared_dead_letter_queue_is_scanned_once(
     raftq: Raftq, client: AsyncClient, release: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -292,6 +299,7 @@ async def test_the_codec_and_the_namespace_are_those_of_the_worker(raftq: Raftq,
 type Untyped = dict[str, Any]
 
 
+@pytest.mark.sweep
 async def test_groups_bulk_handlers_and_untyped_handlers(raftq: Raftq, client: AsyncClient, release: Any) -> None:
     for group, body in {"a": NEW, "b": {"cents": 1}, "c": "for another program"}.items():
         await enqueue(client, "mails", body, group=group)
@@ -320,6 +328,7 @@ async def test_groups_bulk_handlers_and_untyped_handlers(raftq: Raftq, client: A
     assert queues[0]["checked"] == {"waiting": 2}
 
 
+@pytest.mark.sweep
 async def test_with_a_prefix_a_group_that_no_worker_takes_is_an_error(
     raftq: Raftq, client: AsyncClient, release: Any
 ) -> None:
@@ -333,6 +342,7 @@ async def test_with_a_prefix_a_group_that_no_worker_takes_is_an_error(
     assert (await raftq("check", "release:worker", "release:other", "--prefix", "mails")).code == 0
 
 
+@pytest.mark.sweep
 async def test_groups_of_dead_letters_and_of_handled_partitions_need_no_handler(
     raftq: Raftq, client: AsyncClient, release: Any
 ) -> None:
@@ -362,6 +372,7 @@ async def test_a_strict_check_fails_if_none_of_the_queues_exists(
     assert (ended.code, "check the namespace" in ended.out) == (40, True)
 
 
+@pytest.mark.sweep
 async def test_the_output_says_that_a_narrow_token_cannot_see_all_schedules(
     raftq: Raftq, client: AsyncClient, release: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -383,6 +394,7 @@ async def test_a_text_of_many_brackets_is_only_text(raftq: Raftq, client: AsyncC
     assert (await raftq("check", "release:worker", "--strict")).code == 0
 
 
+@pytest.mark.sweep
 async def test_middlewares_and_own_validators_turn_errors_into_warnings(
     raftq: Raftq, client: AsyncClient, release: Any
 ) -> None:
@@ -456,6 +468,7 @@ async def test_a_check_that_cannot_run_does_not_pass(raftq: Raftq, release: Any,
     assert (await raftq("check", "release:worker")).code == 30
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("verb", ["nack", "reject"])
 @pytest.mark.parametrize("attributes", [{}, {"kind": "Email", "raftq_kind_for": "mails"}])
 async def test_with_fail_on_reject_an_earlier_failure_is_no_excuse(raftq, client, release, verb, attributes) -> None:
@@ -467,6 +480,7 @@ async def test_with_fail_on_reject_an_earlier_failure_is_no_excuse(raftq, client
     assert (await raftq("check", "release:worker", "--fail-on-reject")).code == 40
 
 
+@pytest.mark.sweep
 async def test_a_refusal_by_a_deterministic_type_of_pydantic_is_an_error(raftq, client, release) -> None:
     certain = [pydantic.EmailStr, pydantic.NameEmail, pydantic.IPvAnyAddress, pydantic.ByteSize, pydantic.Base64Str]
     certain += [pydantic.HttpUrl, Sequence[str], re.Pattern, IPv4Network, pydantic.EmailStr | int]
@@ -478,6 +492,7 @@ async def test_a_refusal_by_a_deterministic_type_of_pydantic_is_an_error(raftq, 
     assert levels == ["error"] * len(certain) + ["warning"] * len(doubtful)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_kinds", [True, False])
 async def test_a_frequent_kind_does_not_hide_a_rare_one(raftq, client, release, monkeypatch, has_kinds) -> None:
     monkeypatch.setattr(sources, "_PAGE_MESSAGES", 2)

@@ -39,6 +39,7 @@ def check(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> Any:
     return run
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("queue", ["ledger", "ledger.0"])
 @pytest.mark.parametrize("declared", [RATE, {"fair": True}], ids=str)
 async def test_what_partitions_rule_out_is_an_error(client: AsyncClient, check: Any, queue: str, declared: Any) -> None:
@@ -50,6 +51,7 @@ async def test_what_partitions_rule_out_is_an_error(client: AsyncClient, check: 
     assert "a queue with partitions cannot have" in text
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("settings", "declared", "words"),
     [
@@ -102,6 +104,7 @@ async def test_the_advice_for_a_shared_window_also_replaces_the_count_of_the_old
     assert text.endswith("would stay. To follow the code: raftq queues set ledger --rate-limit 10 --rate-seconds 60")
 
 
+@pytest.mark.sweep
 async def test_leases_before_the_first_limit_per_group_are_a_warning(client: AsyncClient, check: Any) -> None:
     await client.queue("ledger").enqueue({}, attributes={"kind": "post"})
     await client.lease("ledger", lease_seconds=900)

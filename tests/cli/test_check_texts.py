@@ -82,6 +82,7 @@ class Migrated(pydantic.BaseModel):
         return {"new": body["old"]}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("kind", "body", "expected"),
     [

@@ -240,6 +240,7 @@ def valid_backups(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("valid_backups")
 async def test_the_leftover_of_a_killed_backup_is_not_kept(raftq: Raftq) -> None:
     (raftq.folder / "b.unread").write_bytes(b"RAFTQ")
@@ -329,6 +330,7 @@ async def test_a_backup_to_a_symbolic_link_is_saved_where_the_link_points(raftq:
     assert (raftq.folder / "other-disk" / "b").stat().st_size
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("arguments", "code", "line"),
     [

@@ -132,6 +132,7 @@ READERS = {
 }
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("second", READERS)
 @pytest.mark.parametrize("first", READERS)
 @pytest.mark.parametrize("of_worker", [0, 1])

@@ -9,6 +9,7 @@ from tests.api.diagnosis.helpers import peer
 from tests.cli.conftest import Raftq
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("outcome", "code", "shown"),
     [

@@ -26,6 +26,7 @@ def test_the_full_help_describes_every_command_and_exit_code() -> None:
         assert f"\n  {code:d} " in said
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", COMMANDS)
 def test_the_table_has_the_module_and_the_summary_of_each_command(name: str) -> None:
     result = CliRunner().invoke(raftq, [name, "--help"])
@@ -33,6 +34,7 @@ def test_the_table_has_the_module_and_the_summary_of_each_command(name: str) -> 
     assert COMMANDS[name].summary in " ".join(result.output.split())
 
 
+@pytest.mark.sweep
 def test_help_imports_no_command_and_no_server(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv(defects.VARIABLE)
     code = """
@@ -57,6 +59,7 @@ def test_a_wrong_command_line_is_one_line(arguments: list[str]) -> None:
     assert "\n" not in str(caught.value)
 
 
+@pytest.mark.sweep
 def test_a_closed_pipe_prints_no_traceback() -> None:
     script = f'"{sys.executable}" -P -m raftq.cli --help | true; exit ${{PIPESTATUS[0]}}'
     ended = subprocess.run(["bash", "-c", script], capture_output=True, text=True, check=False)

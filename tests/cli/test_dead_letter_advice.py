@@ -26,6 +26,7 @@ async def follow(site, text, start, *more):
     return ended
 
 
+@pytest.mark.sweep
 async def test_the_advice_for_expired_dead_letters_returns_the_job_to_its_queue(site, monkeypatch):
     clock = SimpleNamespace(now=lambda zone: datetime.fromtimestamp(site.replica.clock_ms / 1000, zone))
     monkeypatch.setattr("raftq.cli.archive.replays.datetime", clock)
@@ -53,6 +54,7 @@ async def test_the_advice_for_expired_jobs_needs_no_redrive(site):
     assert "redrive" not in cause["help"]
 
 
+@pytest.mark.sweep
 @TARGETS
 @pytest.mark.parametrize("partitions", [None, 2])
 async def test_why_names_the_dead_letters_of_the_queue_and_no_others(site, settings, dead, partitions):
@@ -69,6 +71,7 @@ async def test_why_names_the_dead_letters_of_the_queue_and_no_others(site, setti
     assert (other.code, "dead letters" in other.out) == (0, False)
 
 
+@pytest.mark.sweep
 @TARGETS
 async def test_a_restore_names_the_dead_letters_of_the_backup_if_it_has_any(site, settings, dead):
     await site.client.define_queue("jobs", settings)

@@ -53,6 +53,7 @@ async def test_each_setting_says_whether_the_code_declares_it(raftq: Raftq, node
     assert shown.json["declarations"] == {"max_leased": {"value": 20, "state": "no_longer_declared"}}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("existing", "declared", "has_admin"),
     [
@@ -117,6 +118,7 @@ async def test_default_means_the_declared_value_while_a_worker_declares_it(
     assert (await client.queue_settings("jobs"))["rate_limit"] is None
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "override", [{}, {"rate_limit": 50}, {"rate_seconds": 10}, {"rate_limit": 5, "rate_seconds": 2}]
 )
@@ -133,6 +135,7 @@ async def test_a_plan_foresees_the_rate_that_the_node_takes(
         assert (foreseen["rate_limit"], foreseen["rate_seconds"] or 1) == (after["rate_limit"], after["rate_seconds"])
 
 
+@pytest.mark.sweep
 async def test_an_export_omits_only_what_running_workers_declare(raftq: Raftq, node: Node, client: AsyncClient) -> None:
     async def export() -> tuple[Any, str]:
         ended = await raftq("export", "--name", "shop")

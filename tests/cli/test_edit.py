@@ -23,6 +23,7 @@ class Refund(Charge):
     pass
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("arguments", "body"), [(["-"], b"7,10\r\n"), (["7,10"], b"7,10"), (["-", "--body-text"], "7,10")]
 )
@@ -89,6 +90,7 @@ def bill_of(client):
     return bill
 
 
+@pytest.mark.sweep
 async def test_the_command_shows_a_call_without_its_types_and_an_edit_keeps_them(raftq: Raftq) -> None:
     async with AsyncClient(raftq.node.url) as client:
         job = await bill_of(client).aenqueue(Decimal("9.90"))
@@ -103,6 +105,7 @@ async def test_the_command_shows_a_call_without_its_types_and_an_edit_keeps_them
         assert '{"total":"1.10","rate":2.50,"raftq-types":{"total":"decimal"}}' in shown.out
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("codec", [None, Cipher()], ids=["plain", "encrypted"])
 @pytest.mark.parametrize(
     ("body", "stored"),

@@ -20,6 +20,7 @@ def checked(file: Path, content: bytes, form: LineFormat | None = None) -> None:
         pass
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("name", "content", "told"),
     [
@@ -54,6 +55,7 @@ def test_a_file_with_lines_that_workers_would_misread_is_refused(
         checked(tmp_path / name, content)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("name", "content", "told"),
     [

@@ -22,6 +22,7 @@ def source(raftq: Raftq) -> Path:
     return path
 
 
+@pytest.mark.sweep
 async def test_a_file_goes_through_a_queue(raftq: Raftq, source: Path) -> None:
     assert await raftq("write", "jobs", "in") == (0, "wrote 6 lines of in into jobs, 1 of them blank\n", WARNING)
     assert await raftq("read", "jobs", "out", "--until-empty", "0") == (0, "out has 6 lines of jobs\n", "")
@@ -39,6 +40,7 @@ async def test_the_refusal_of_a_large_body_names_its_line(raftq: Raftq) -> None:
     assert (refused.code, "line 3 of in: A body has at most" in refused.error) == (Exit.REFUSED, True)
 
 
+@pytest.mark.sweep
 async def test_a_file_goes_through_a_queue_of_another_namespace(raftq: Raftq, source: Path) -> None:
     assert (await raftq("write", "jobs", "in")).code == 0
     assert await raftq("write", "jobs", "in", "--namespace", "billing") == (
@@ -115,6 +117,7 @@ async def test_a_signal_ends_a_write_as_unfinished(raftq: Raftq, source: Path) -
     assert (await raftq("write", "jobs", "in")).code == 0
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("arguments", "code", "line"),
     [
@@ -172,6 +175,7 @@ async def test_for_a_missing_file_the_probable_command_is_suggested(raftq: Raftq
     assert (await raftq("write", "jobs", "hello")).error.endswith("raftq enqueue jobs TEXT\n")
 
 
+@pytest.mark.sweep
 async def test_exported_messages_are_written_again_as_they_were(raftq: Raftq) -> None:
     """Texts that look like something else stay texts, and numbers keep their digits."""
     texts = ("", "null", "007", "=1+1", "@ada", "-5", "two\nlines\r", "\ufeffmark", "\u2028")
@@ -217,6 +221,7 @@ async def test_as_is_and_json_lines_exclude_each_other(raftq: Raftq, source: Pat
     assert (await raftq("write", "jobs", "in", "--as-is", "--json-lines")).code == Exit.USAGE
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("source")
 async def test_a_finished_write_warns_but_does_not_fail_after_its_queue_is_deleted(raftq: Raftq) -> None:
     await raftq("write", "jobs", "in")
@@ -246,6 +251,7 @@ async def test_a_write_that_a_full_queue_has_stopped_notices_a_purge(raftq: Raft
     assert (refused.code, "at least 6 lines were sent" in refused.error) == (Exit.FILE_REFUSED, True)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("step", "advice"), [("_read_digest", "the same command"), ("_begin", "without --again")])
 async def test_the_advice_of_an_interrupted_again_writes_each_line_once_more(raftq: Raftq, monkeypatch, step, advice):
     def stop_at_step(writer, *arguments):
@@ -263,6 +269,7 @@ async def test_the_advice_of_an_interrupted_again_writes_each_line_once_more(raf
     assert (await raftq("stats", "jobs", "--json")).json["ready"] == 20
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", ["chain", "dead chain", "part"])
 async def test_json_lines_stop_at_a_message_in_a_workflow_unless_its_ack_is_allowed(raftq: Raftq, kind: str) -> None:
     async with AsyncClient(raftq.node.url) as client:
@@ -290,6 +297,7 @@ async def test_plain_lines_are_the_jobs_of_their_messages_and_continue_a_chain(r
     assert (await raftq("read", "jobs", "out", "--until-empty", "0")).out == "out has 2 lines of jobs\n"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("name", "content", "options", "expected"),
     [

@@ -22,6 +22,7 @@ async def test_a_group_is_paused_listed_and_resumed(raftq: Raftq) -> None:
     assert (await raftq("queues", "groups", "crm", "--json")).json == {"groups": []}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("name", "settings"),
     [
@@ -48,6 +49,7 @@ async def test_the_refusal_to_remove_the_limit_prints_commands_that_move_the_mes
     assert (await raftq("stats", "--json", "--", new)).json["ready"] == 2
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("options", [[], ["--partitions", "2"]])
 async def test_the_printed_commands_keep_the_archive_off(raftq: Raftq, options: list[str]) -> None:
     await raftq("queues", "create", "crm", "--archive", "off", "--max-leased-per-group", "1", *options)

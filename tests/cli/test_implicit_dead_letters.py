@@ -105,6 +105,7 @@ def test_a_restore_warns_of_dead_letters_past_their_inherited_retention(items_pe
     assert line.startswith("  jobs.dead (retention 1")
 
 
+@pytest.mark.sweep
 async def test_the_inherited_retention_is_shown_and_stays_inherited(raftq: Raftq, client: AsyncClient) -> None:
     async def shown(queue: str = "jobs.dead") -> dict[str, Any]:
         return dict((await raftq("queues", "show", queue, "--json")).json)

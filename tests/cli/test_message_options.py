@@ -1,5 +1,7 @@
 """Options that few messages have, from the command line and from files."""
 
+import pytest
+
 from tests.cli.conftest import Raftq
 
 
@@ -18,6 +20,7 @@ async def test_messages_expire_after_the_time_of_their_command_or_line(raftq: Ra
     assert left == [4, 3, 1]
 
 
+@pytest.mark.sweep
 async def test_a_message_says_when_it_expires_only_if_it_does(raftq: Raftq) -> None:
     await raftq("enqueue", "jobs", "kept")
     assert "expires" not in (await raftq("messages", "peek", "jobs")).out.lower()

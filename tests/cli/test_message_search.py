@@ -12,6 +12,7 @@ from tests.api.conftest import serve  # noqa: F401 - a fixture
 from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("responds", [True, False])
 async def test_a_queue_that_only_another_node_has_archived_is_searched_or_the_gap_is_named(site, monkeypatch, responds):
     await site.client.ack("jobs", await site.lease(group="ada"))

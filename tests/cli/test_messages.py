@@ -67,6 +67,7 @@ async def test_a_number_keeps_all_of_its_digits(raftq: Raftq) -> None:
     assert re.fullmatch(rf"\S+  {number}\n\S+  {re.escape(nested)}\n", (await raftq("lease", "jobs", "--max", "9")).out)
 
 
+@pytest.mark.sweep
 async def test_a_command_that_waits_says_for_what(raftq: Raftq) -> None:
     raftq.node.replica.gate = asyncio.Event()
     process = await raftq.start("enqueue", "jobs", "a", "--json")
@@ -87,6 +88,7 @@ async def test_an_id_makes_an_enqueue_safe_to_repeat(raftq: Raftq) -> None:
     assert (await raftq("enqueue", "jobs", "two", "--dedup-id", "d")).out == "1-0-2  duplicate\n"
 
 
+@pytest.mark.sweep
 async def test_stats_and_cluster(raftq: Raftq) -> None:
     await raftq("enqueue", "jobs", "one")
     assert (await raftq("stats", "jobs", "--json")).json["ready"] == 1
@@ -111,6 +113,7 @@ async def test_the_url_is_that_of_the_cluster_that_runs_here(raftq: Raftq) -> No
     assert (await raftq("enqueue", "jobs", "one")).code == 0
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("arguments", "code", "line"),
     [
@@ -212,6 +215,7 @@ async def test_messages_are_shown_without_a_lease(raftq: Raftq) -> None:
     assert (await raftq("stats", "jobs", "--json")).json["ready"] == 1
 
 
+@pytest.mark.sweep
 async def test_dead_letters_are_listed_with_their_reasons(raftq: Raftq) -> None:
     await raftq("queues", "create", "jobs", "--dead-letter-queue=dead")
     await raftq("enqueue", "jobs", "cat.png")
@@ -226,6 +230,7 @@ async def test_dead_letters_are_listed_with_their_reasons(raftq: Raftq) -> None:
     assert (["state", "dead"] in shown, ["deliveries", "1"] in shown) == (True, True)
 
 
+@pytest.mark.sweep
 async def test_an_edit_shows_the_checkpoints_first_and_keeps_the_format_of_the_body(raftq: Raftq) -> None:
     await raftq("queues", "create", "jobs", "--dead-letter-queue=dead")
     await raftq("enqueue", "jobs", '{"to": 1}', "--body-json", "-a", "kind=mail")
@@ -255,6 +260,7 @@ async def test_delayed_messages_are_listed_with_their_due_times_and_retries_are_
     assert [row.split()[1] for row in rows] == ["retry", "delayed"]
 
 
+@pytest.mark.sweep
 async def test_a_worker_in_a_shell_reports_progress_learns_of_a_cancellation_and_gives_a_result(raftq: Raftq) -> None:
     await raftq("queues", "create", "jobs", "--result-seconds", "1h")
     await raftq("enqueue", "jobs", "a")
@@ -280,6 +286,7 @@ async def test_cancel_with_chain_removes_a_later_step_by_the_first_id(raftq: Raf
     assert (await raftq(*cancel, "--json")).json == {"id": "1-0-1", "state": "finished"}
 
 
+@pytest.mark.sweep
 async def test_show_labels_the_body_and_the_result_and_says_that_lines_come_later(raftq: Raftq) -> None:
     await raftq("queues", "create", "jobs", "--result-seconds", "1h")
     await raftq("enqueue", "jobs", "a")
@@ -292,6 +299,7 @@ async def test_show_labels_the_body_and_the_result_and_says_that_lines_come_late
     assert "keep_log" not in finished
 
 
+@pytest.mark.sweep
 async def test_show_lists_the_checkpoints_of_a_waiting_and_of_a_dead_job(raftq: Raftq) -> None:
     await raftq("queues", "create", "jobs", "--result-seconds", "1h", "--dead-letter-queue", "dead")
     await raftq("enqueue", "jobs", "a")
@@ -307,6 +315,7 @@ async def test_show_lists_the_checkpoints_of_a_waiting_and_of_a_dead_job(raftq: 
         assert (await raftq("messages", "show", "jobs", message, "--json")).json["checkpoints"] == ["key", "charge"]
 
 
+@pytest.mark.sweep
 async def test_show_has_a_line_for_each_of_several_messages(raftq: Raftq) -> None:
     await raftq("queues", "create", "jobs", "--result-seconds", "1h")
     await raftq("enqueue", "jobs", "a", "b")
@@ -323,6 +332,7 @@ async def test_show_has_a_line_for_each_of_several_messages(raftq: Raftq) -> Non
     assert [(job["state"], job.get("result")) for job in jobs] == [("acked", {"pages": 3}), ("ready", None)]
 
 
+@pytest.mark.sweep
 async def test_show_finds_a_redriven_message_by_its_first_id(raftq: Raftq) -> None:
     await raftq("queues", "create", "jobs", "--result-seconds", "1h", "--dead-letter-queue", "dead")
     await raftq("enqueue", "jobs", "a")
@@ -335,6 +345,7 @@ async def test_show_finds_a_redriven_message_by_its_first_id(raftq: Raftq) -> No
     assert (await raftq("messages", "show", "jobs", "1-0-1", "--json")).json["body"] == "a"
 
 
+@pytest.mark.sweep
 async def test_show_tells_what_has_happened_wherever_the_message_is(raftq: Raftq) -> None:
     await raftq("queues", "create", "jobs", "--dead-letter-queue", "dead", "--max-failures", "1")
     await raftq("enqueue", "jobs", "a")
@@ -353,6 +364,7 @@ async def test_show_tells_what_has_happened_wherever_the_message_is(raftq: Raftq
     )
 
 
+@pytest.mark.sweep
 async def test_show_says_how_a_message_has_ended(raftq: Raftq) -> None:
     assert (await raftq("queues", "create", "jobs", "--result-seconds", "1h")).code == 0
     await raftq("enqueue", "jobs", "a", "b", "c")

@@ -74,6 +74,7 @@ def test_a_value_that_cannot_be_used_is_named(kind: click.ParamType, given: str,
     assert why in str(caught.value.message)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("text", "at"),
     [
@@ -132,6 +133,7 @@ def test_a_time_of_day_with_an_offset_is_in_the_last_24_hours(text: str, utc: st
     assert f"{PeriodEnd().convert(text, None, None):%H:%M %Z}" == f"{utc} UTC"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("text", "advice"),
     [
@@ -186,6 +188,7 @@ def _options(command: click.Command) -> list[click.Parameter]:
     return [*command.params, *(option for member in members for option in _options(member))]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", COMMANDS)
 def test_all_commands_use_the_same_types(name: str) -> None:
     command = raftq.get_command(click.Context(raftq), name)

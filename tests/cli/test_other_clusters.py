@@ -36,6 +36,7 @@ async def test_a_command_behind_a_tunnel_avoids_the_cluster_at_the_advertised_ad
     assert len(await bodies_at(network.leader.node)) == 1
 
 
+@pytest.mark.sweep
 async def test_a_relay_behind_a_tunnel_avoids_the_cluster_at_the_advertised_addresses(network, tmp_path):
     def relay_rows():
         file = tmp_path / "app.db"

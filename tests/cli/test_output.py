@@ -54,6 +54,7 @@ def test_json_on_a_terminal_has_the_same_value_without_control_characters(
     assert (out.strip().isprintable(), json.loads(out)) == (True, "\x9b\x7fÛ")
 
 
+@pytest.mark.sweep
 async def test_a_failure_reason_is_escaped_for_people_and_exact_for_programs(raftq: Raftq) -> None:
     raftq.environment["FORCE_COLOR"] = "1"  # otherwise click would remove some escape codes
     await raftq("queues", "create", "jobs", "--dead-letter-queue", "dead")

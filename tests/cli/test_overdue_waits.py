@@ -11,6 +11,7 @@ from tests.cli.repairs_helpers import TOOLS, site  # noqa: F401 - fixtures
 # ruff: noqa: F811
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("tool", [tool for tool in TOOLS if tool != "move"])
 async def test_a_repair_after_the_timeout_gives_a_job_only_a_signal_that_came_in_time(site, tool) -> None:
     for name in "order-1", "order-10", "order-2":
@@ -42,6 +43,7 @@ def before_signal_times(monkeypatch):
     monkeypatch.setattr("tests.api.archive.conftest.VERSION_MAX", versions.DELIVERED_SIGNALS - 1)
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("before_signal_times")
 async def test_a_signal_without_a_time_does_not_count_as_timely(site) -> None:
     await site.send(wait_for="a", delay_seconds=60)

@@ -53,6 +53,7 @@ async def fill_other_queue(site: Site, tool: str, queue: str):
 OTHER_QUEUE_TOOLS = pytest.mark.parametrize("tool", [tool for tool in TOOLS if tool != "restore --stranded"])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("partitions", [None, 2])
 @pytest.mark.parametrize("tool", TOOLS)
 async def test_after_any_repair_exactly_the_groups_with_messages_and_an_untimed_pause_wait(
@@ -82,6 +83,7 @@ async def test_after_any_repair_exactly_the_groups_with_messages_and_an_untimed_
     assert await drain(site, target) == sorted(held) != []
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("tool", ["restore", "undo of a deletion"])
 async def test_the_report_tells_kept_pauses_from_lost_ones(site: Site, tool: str) -> None:
     await hold_suspect(site)
@@ -92,6 +94,7 @@ async def test_the_report_tells_kept_pauses_from_lost_ones(site: Site, tool: str
     assert (left_out["kept_pause"]["details"], left_out["group_pause"]["details"]) == (["suspect"], ["empty"])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("delay_seconds", [0, 30])
 @OTHER_QUEUE_TOOLS
 async def test_a_target_that_cannot_pause_a_group_gets_no_message(site: Site, tool: str, delay_seconds: int) -> None:
@@ -114,6 +117,7 @@ async def test_a_move_is_refused_before_its_first_step_if_a_later_step_has_a_pau
     assert await drain(site, "plain") == []
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("tool", ["move", "restore"])
 async def test_an_empty_paused_group_refuses_nothing(site: Site, tool: str) -> None:
     await site.client.define_queue("jobs", LIMITED)
@@ -126,6 +130,7 @@ async def test_an_empty_paused_group_refuses_nothing(site: Site, tool: str) -> N
     assert await drain(site, "plain") == ["delayed", "ready"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("tool", ["restore", "undo of a purge"])
 async def test_a_queue_that_gets_its_own_messages_back_keeps_its_present_pauses(site: Site, tool: str) -> None:
     await hold_suspect(site)
@@ -139,6 +144,7 @@ async def test_a_queue_that_gets_its_own_messages_back_keeps_its_present_pauses(
     assert await drain(site, "jobs") == ["suspect"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("tool", ["restore", "undo of a deletion"])
 async def test_a_queue_that_was_created_again_gets_the_pauses(site: Site, tool: str) -> None:
     await hold_suspect(site)
@@ -149,6 +155,7 @@ async def test_a_queue_that_was_created_again_gets_the_pauses(site: Site, tool: 
     assert await drain(site, "jobs") == ["free"]
 
 
+@pytest.mark.sweep
 async def test_an_undo_into_another_queue_takes_the_present_pauses_of_the_purged_queue(site: Site) -> None:
     await hold_suspect(site)
     await site.cause_need_for("undo of a purge")
@@ -159,6 +166,7 @@ async def test_an_undo_into_another_queue_takes_the_present_pauses_of_the_purged
     assert await drain(site, "new") == ["suspect"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("pauses_max", "running"), [(1, ["free"]), (0, [])])
 async def test_the_undo_of_a_purge_keeps_the_pauses_of_a_queue_that_was_deleted_since(
     site: Site, monkeypatch: pytest.MonkeyPatch, pauses_max: int, running: list[str]
@@ -173,6 +181,7 @@ async def test_the_undo_of_a_purge_keeps_the_pauses_of_a_queue_that_was_deleted_
     assert await drain(site, "jobs") == running
 
 
+@pytest.mark.sweep
 async def test_stranded_messages_bring_only_the_pauses_that_this_cluster_has_never_had(site: Site) -> None:
     await site.client.define_queue("jobs", LIMITED)
     await site.client.pause("jobs", group="resumed here")
@@ -191,6 +200,7 @@ async def test_stranded_messages_bring_only_the_pauses_that_this_cluster_has_nev
     assert await drain(site, "jobs") == ["resumed here"]
 
 
+@pytest.mark.sweep
 async def test_a_move_names_the_groups_that_it_pauses_and_how_to_resume_them_in_both_queues(site: Site) -> None:
     await hold_suspect(site)
     assert (await site.repair("move", "--json")).json["paused_groups"] == ["suspect"]
@@ -204,6 +214,7 @@ async def test_a_move_names_the_groups_that_it_pauses_and_how_to_resume_them_in_
     assert all(f"{queue} --group suspect" in out for queue in ("new", "jobs")), out
 
 
+@pytest.mark.sweep
 async def test_a_restore_pauses_a_resumed_group_again_before_it_adds_a_message_of_it(site: Site) -> None:
     await hold_suspect(site)
     site.back_up()
@@ -215,6 +226,7 @@ async def test_a_restore_pauses_a_resumed_group_again_before_it_adds_a_message_o
     assert await drain(site, "new") == ["free"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_run", [False, True])
 async def test_a_repeated_restore_leaves_a_resumed_group_alone(site: Site, has_run: bool) -> None:
     await hold_suspect(site)
@@ -229,6 +241,7 @@ async def test_a_repeated_restore_leaves_a_resumed_group_alone(site: Site, has_r
     assert site.replica.stale().held_groups("default/new") == set()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(4))
 async def test_after_a_full_restore_add_pauses_exactly_the_groups_that_get_a_copy(
     site: Site, monkeypatch: pytest.MonkeyPatch, seed: int
@@ -252,6 +265,7 @@ async def test_after_a_full_restore_add_pauses_exactly_the_groups_that_get_a_cop
     assert site.replica.stale().held_groups("default/jobs") == {group for group, _ in lost}
 
 
+@pytest.mark.sweep
 async def test_a_continued_restore_names_the_group_that_its_first_run_has_paused(site, monkeypatch) -> None:
     send = IdentifiedPages.send
 

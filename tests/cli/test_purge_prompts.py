@@ -34,6 +34,7 @@ async def prompt_and_result(site, verb, *options, queue="jobs"):
     return prompt.error, result.error
 
 
+@pytest.mark.sweep
 @VERBS
 @pytest.mark.parametrize("partitions", [None, 3])
 async def test_the_prompt_and_the_result_name_results_callbacks_parts_and_the_undo(site, verb, partitions):
@@ -54,6 +55,7 @@ async def test_the_prompt_and_the_result_name_results_callbacks_parts_and_the_un
     assert (await site.client.stats("steps"))["ready"] == 2
 
 
+@pytest.mark.sweep
 @VERBS
 async def test_the_prompt_and_the_result_say_that_there_is_no_undo(site, verb):
     await send(site, 1)
@@ -65,6 +67,7 @@ async def test_the_prompt_and_the_result_say_that_there_is_no_undo(site, verb):
         assert "callback" not in text
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("before_purged_chains")
 async def test_the_undo_of_a_purge_from_before_the_upgrade_skips_the_jobs_whose_callbacks_were_sent(site):
     await send(site, 2, then=ORDER)
@@ -92,6 +95,7 @@ async def test_the_purge_of_an_empty_queue_says_that_it_keeps_the_results(site):
     assert (await site.client.job("jobs", job)).result == 7
 
 
+@pytest.mark.sweep
 @VERBS
 @pytest.mark.parametrize(("settings", "dead"), [({"dead_letter_queue": "failed"}, "failed"), ({}, "jobs.dead")])
 async def test_the_prompt_and_the_result_count_the_dead_letters_that_remain(site, verb, settings, dead):
@@ -104,6 +108,7 @@ async def test_the_prompt_and_the_result_count_the_dead_letters_that_remain(site
     assert (await site.client.stats(dead))["ready"] == 3
 
 
+@pytest.mark.sweep
 @VERBS
 async def test_a_token_for_one_queue_can_empty_it_and_learns_no_count_of_its_dead_letters(site, verb, tmp_path):
     await send(site, 3)
@@ -117,6 +122,7 @@ async def test_a_token_for_one_queue_can_empty_it_and_learns_no_count_of_its_dea
         assert "Any dead letters remain in jobs.dead, which this token may not read." in text
 
 
+@pytest.mark.sweep
 @VERBS
 async def test_a_quarantined_queue_can_be_emptied_although_its_steps_are_not_counted(site, verb):
     await send(site, 1, then=ORDER)
@@ -164,6 +170,7 @@ async def purge_mixed_queue(site):
     site.replica.clock_ms += 2_000
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("options", "count"), [([], 4), (["--with-parts"], 9)])
 async def test_the_dry_run_and_the_prompt_of_an_undo_count_what_returns(site, options, count):
     await purge_mixed_queue(site)
@@ -179,6 +186,7 @@ async def test_the_dry_run_and_the_prompt_of_an_undo_count_what_returns(site, op
     assert (plan["returning"], plan["skipped"]) == (result["enqueued"], result["skipped"]) == (count, 12 - count)
 
 
+@pytest.mark.sweep
 async def test_the_dry_run_of_a_second_pass_counts_only_the_parts(site):
     await purge_mixed_queue(site)
     await site.repair("undo of a purge")
@@ -195,6 +203,7 @@ async def test_the_dry_run_of_a_large_purge_says_which_messages_do_not_return(si
     assert "It skips any parts of batches" in (await site.repair("undo of a purge", "--dry-run")).out
 
 
+@pytest.mark.sweep
 @VERBS
 @pytest.mark.parametrize("settings", [{}, {"dead_letter_queue": "jobs.dead"}])
 @pytest.mark.parametrize(
@@ -231,6 +240,7 @@ async def test_the_purge_of_dead_letters_whose_failure_is_known_names_no_batch_a
         assert "callback" not in text
 
 
+@pytest.mark.sweep
 async def test_the_purge_of_steps_names_the_batch_that_their_later_steps_belong_to(site):
     async with site.client.batch("import"):
         await send(site, 3, then=[NextMessage(queue="steps", body="part", batch="import")])

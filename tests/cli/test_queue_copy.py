@@ -182,6 +182,7 @@ async def test_a_message_that_waits_for_its_retry_stays_first_in_its_group(scene
     assert [one.body for one in await scene.client.lease("jobs", max=9)] == [1]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("partitions", [None, 2])
 @pytest.mark.parametrize("by_operator", [True, False])
 async def test_only_the_pause_of_an_operator_survives_a_definition_after_the_restore(
@@ -202,6 +203,7 @@ async def test_a_paused_group_is_reported_as_left_out(scene: Scene) -> None:
     assert await scene.restore() == {"group_pause": ["acme"]}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_ended", [False, True])
 async def test_a_timed_pause_keeps_its_end_time(scene: Scene, monkeypatch: pytest.MonkeyPatch, has_ended: bool) -> None:
     await scene.client.define_queue("jobs", {})
@@ -236,6 +238,7 @@ async def test_messages_stay_in_their_partitions(scene: Scene) -> None:
     assert list(map(without_place, scene.copy().messages)) == list(map(without_place, before))
 
 
+@pytest.mark.sweep
 async def test_messages_that_must_not_run_are_left_out(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     cancelled, _ = await scene.enqueue(NewMessage(body=1), NewMessage(body=2, replace_key="key"))
     await scene.client.lease("jobs", max=2)
@@ -318,6 +321,7 @@ async def test_an_existing_queue_keeps_its_newer_messages_settings_and_notes(sce
     assert (scene.bodies(), scene.copy().metadata) == ([b"3", b"2", b"2"], {"tag.team": "blue"})
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("partitions", [None, 2])
 async def test_a_continued_restore_counts_only_the_messages_that_it_adds(
     scene: Scene, monkeypatch: pytest.MonkeyPatch, partitions: int | None
@@ -443,6 +447,7 @@ async def test_a_restored_job_keeps_its_checkpoints(scene, monkeypatch, limit):
     assert found == (None, before)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("removal", ["purge_queue", "delete_queue"])
 async def test_an_earlier_restore_does_not_count_once_its_queue_is_emptied(scene, removal):
     await scene.enqueue(NewMessage(body=1))
@@ -455,6 +460,7 @@ async def test_an_earlier_restore_does_not_count_once_its_queue_is_emptied(scene
         await getattr(scene.client, removal)("jobs")
 
 
+@pytest.mark.sweep
 async def test_a_repeated_restore_refills_a_purged_partition(scene):
     await scene.enqueue(*(NewMessage(body=at, group=str(at)) for at in range(9)))
     expected = scene.bodies()

@@ -35,6 +35,7 @@ async def test_a_queue_is_created_and_changed(raftq: Raftq) -> None:
     assert "lease_seconds         9.0\n" in (await raftq("queues", "show", "jobs")).out
 
 
+@pytest.mark.sweep
 async def test_queues_are_listed_with_their_counts(raftq: Raftq) -> None:
     assert (await raftq("queues", "list")).error == "there are no queues: to create one, raftq enqueue jobs hello\n"
     await raftq("enqueue", "jobs", "a", "b")
@@ -89,6 +90,7 @@ async def test_stats_say_that_a_queue_is_paused(raftq: Raftq) -> None:
     assert ["paused", "yes"] in [line.split() for line in (await raftq("stats", "jobs")).out.splitlines()]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "command",
     [
@@ -196,6 +198,7 @@ async def test_a_redrive_fails_when_its_target_is_deleted(raftq: Raftq) -> None:
     assert (await raftq("queues", "redrive", "dead", "--status")).code == 0
 
 
+@pytest.mark.sweep
 async def test_a_topic_is_shown_with_its_subscriptions(raftq: Raftq) -> None:
     for command in ("create t", "subscribe t all", 'subscribe t red --filter {"color":["red"]}'):
         assert (await raftq("topics", *command.split())).code == 0
@@ -235,6 +238,7 @@ async def test_a_filter_on_numbers_matches_an_attribute_that_is_a_number(raftq: 
     assert (await raftq("topics", "publish", "t", "a", "--attribute-json", "total=1500")) == (0, "queues: 1\n", "")
 
 
+@pytest.mark.sweep
 async def test_a_schedule(raftq: Raftq) -> None:
     times = ("--cron", "30 2 * * *", "--time-zone", "Europe/Berlin")
     made = await raftq(
@@ -296,6 +300,7 @@ async def test_a_command_without_a_namespace_ignores_the_variable(
     assert "RAFTQ_NAMESPACE" not in caplog.text
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("arguments", "code", "line"),
     [

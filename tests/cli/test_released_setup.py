@@ -18,6 +18,7 @@ from tests.storage.helpers import FORMATS
 RELEASED = sorted(FORMATS.glob("*/setup.tar"))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("released", RELEASED, ids=[file.parent.name for file in RELEASED])
 def test_a_released_folder_gets_a_new_node_and_new_certificates(
     released: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -72,6 +72,7 @@ def test_without_watchfiles_it_names_the_extra(monkeypatch):
         require_reloading()
 
 
+@pytest.mark.sweep
 def test_the_terminal_gets_its_echo_back_after_a_worker_has_ended_at_a_debuggers_prompt(tmp_path):
     program = """
 import fcntl, termios, tty

@@ -30,6 +30,7 @@ async def lose_a_superseded_message(site, tool):
     return message_id
 
 
+@pytest.mark.sweep
 async def test_a_restore_prints_the_command_that_gets_its_missing_messages(site):
     await lose_a_superseded_message(site, "restore")
     ended = await site.repair("restore")
@@ -41,6 +42,7 @@ async def test_a_restore_prints_the_command_that_gets_its_missing_messages(site)
     assert [copy.replace_key for copy in site.copy("restored-jobs").messages] == ["price", None]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("tool", ["undo of a purge", "undo of a deletion"])
 async def test_an_undo_prints_the_commands_that_get_a_missing_message(site, tool):
     message_id = await lose_a_superseded_message(site, tool)
@@ -54,6 +56,7 @@ async def test_an_undo_prints_the_commands_that_get_a_missing_message(site, tool
     assert site.copy("jobs").info.ready == 3
 
 
+@pytest.mark.sweep
 async def test_an_undo_into_another_queue_advises_no_replay_into_the_old_one(site):
     message_id = await lose_a_superseded_message(site, "undo of a deletion")
     missing = (await site.repair("undo of a deletion", "--to", "new")).out.splitlines()[1]
@@ -86,6 +89,7 @@ async def test_a_restore_that_adds_nothing_warns_of_nothing(site):
     assert "counters" in (await site.repair("restore", "--json")).json["left_out"]
 
 
+@pytest.mark.sweep
 async def test_an_undo_names_the_earlier_purges_until_they_are_undone(site):
     for count in 3, 2, 1:
         await site.client.enqueue("jobs", [NewMessage(body=1)] * count)
@@ -107,6 +111,7 @@ async def test_an_undo_names_no_purge_that_has_kept_no_bodies(site):
     assert (ended.code, ended.error) == (0, "")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_source_deleted", [False, True])
 async def test_the_prompt_of_a_purge_promises_no_undo_for_dead_letters_without_bodies(site, is_source_deleted):
     for source, mode in ("jobs", "no-bodies"), ("mails", "on"):
@@ -120,6 +125,7 @@ async def test_the_prompt_of_a_purge_promises_no_undo_for_dead_letters_without_b
     assert ["cannot bring back dead letters" in prompt for prompt in prompts] == [True, False, False]
 
 
+@pytest.mark.sweep
 async def test_a_finished_undo_names_an_earlier_purge_whose_undo_is_unfinished(site):
     await site.send()
     await site.cause_need_for("undo of a purge")
@@ -131,6 +137,7 @@ async def test_a_finished_undo_names_an_earlier_purge_whose_undo_is_unfinished(s
         assert "To continue it: raftq queues undelete jobs" in line
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_recreated", [False, True])
 async def test_a_restore_lists_pauses_and_dedup_ids_only_if_the_queue_has_lost_them(site, is_recreated):
     settings = {"max_leased_per_group": 1}
@@ -163,6 +170,7 @@ async def test_a_restore_says_that_a_missing_job_may_be_in_the_queue_under_anoth
     assert "may be the job itself" in (await site.repair("restore")).out.splitlines()[1]
 
 
+@pytest.mark.sweep
 async def test_a_restore_that_stops_names_the_undo_which_repeats_no_job(site):
     await site.send()
     await site.send()
@@ -179,6 +187,7 @@ async def test_a_restore_that_stops_names_the_undo_which_repeats_no_job(site):
     assert site.copy("jobs").info.ready == 1
 
 
+@pytest.mark.sweep
 async def test_an_undo_warns_that_a_message_which_a_producer_has_sent_again_can_run_twice(site):
     await site.send(dedup_id="a")
     await site.cause_need_for("undo of a deletion")

@@ -34,6 +34,7 @@ async def send_beside_batches(site, then):
     await cancelled.cancel()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("tool", TOOLS)
 async def test_a_copy_sends_no_part_of_a_cancelled_batch_and_keeps_the_other_steps(site, tool):
     ship = step("ship", batch="cancelled", then=[step("after ship")])
@@ -47,6 +48,7 @@ async def test_a_copy_sends_no_part_of_a_cancelled_batch_and_keeps_the_other_ste
     assert await finish(site, "steps") == ["mail", "after mail"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("tool", TOOLS)
 async def test_a_dropped_step_is_printed_as_left_out_and_not_as_the_chain_of_a_dead_letter(site, tool):
     await send_beside_batches(site, [step("ship", batch="cancelled")])
@@ -57,6 +59,7 @@ async def test_a_dropped_step_is_printed_as_left_out_and_not_as_the_chain_of_a_d
     assert "dead letter" not in ended.out + ended.error
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("then", [[REFUND], [step("mail", then=[REFUND])]])
 async def test_a_restore_keeps_a_cancelled_part_that_has_an_error_callback(site, then):
     await send_beside_batches(site, [step("ship", batch="cancelled", then=then)])
@@ -85,6 +88,7 @@ async def drawn_chains():
     return drawn
 
 
+@pytest.mark.sweep
 async def test_the_copies_of_any_chains_send_as_many_steps_as_their_originals(site, drawn_chains):
     async with site.client.batch("cancelled") as cancelled, site.client.batch("live"):
         await site.client.enqueue("jobs", [NewMessage(body=1, then=then) for then in drawn_chains])
@@ -98,6 +102,7 @@ async def test_the_copies_of_any_chains_send_as_many_steps_as_their_originals(si
     assert await finish(site, "steps") == of_originals != []
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("tool", ["undo of a purge", "undo of a deletion"])
 async def test_an_undo_ships_no_chain_whose_batch_has_sent_its_refund(site, tool):
     async with site.client.batch("order", then=[REFUND]):
@@ -114,6 +119,7 @@ async def test_an_undo_ships_no_chain_whose_batch_has_sent_its_refund(site, tool
     assert (await finish(site, "jobs"), await finish(site, "steps")) == ([1], ["label", "ship"])
 
 
+@pytest.mark.sweep
 async def test_a_skipped_chain_still_returns_on_request_after_its_batch_was_cancelled(site):
     async with site.client.batch("order") as batch:
         await site.send(then=[step("ship", batch="order")])
@@ -130,6 +136,7 @@ def with_batches_as_bodies(then):
     return [step(each.batch or "plain", batch=each.batch, then=with_batches_as_bodies(each.then)) for each in then]
 
 
+@pytest.mark.sweep
 async def test_an_undo_of_any_chains_sends_no_former_part_unasked_and_each_job_once(site, drawn_chains):
     jobs = [NewMessage(body=number, then=with_batches_as_bodies(then)) for number, then in enumerate(drawn_chains)]
     async with site.client.batch("cancelled") as cancelled, site.client.batch("live"):
@@ -146,6 +153,7 @@ async def test_an_undo_of_any_chains_sends_no_former_part_unasked_and_each_job_o
     assert {*await finish(site, "steps")} == {"plain", "live"}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("tool", TOOLS)
 @pytest.mark.parametrize(("fails", "sent"), [(False, ["ship"]), (True, ["refund"])])
 async def test_a_step_returns_with_its_whole_chain_and_has_sent_no_callback(site, tool, fails, sent):
@@ -159,6 +167,7 @@ async def test_a_step_returns_with_its_whole_chain_and_has_sent_no_callback(site
     assert await finish(site, "steps") == sent
 
 
+@pytest.mark.sweep
 async def test_a_job_that_was_cancelled_before_the_purge_sends_its_callback_and_does_not_return(site):
     job = await site.send(then=[step("ship"), REFUND])
     await site.client.lease("jobs")
@@ -185,6 +194,7 @@ async def test_a_copy_under_another_name_sends_its_callback_if_it_fails_but_not_
     assert await finish(site, "steps") == ["refund"]
 
 
+@pytest.mark.sweep
 async def test_a_restore_under_the_old_name_or_without_chains_warns_of_no_steps(site):
     await site.send()
     site.back_up()
@@ -195,6 +205,7 @@ async def test_a_restore_under_the_old_name_or_without_chains_warns_of_no_steps(
     assert (await site.repair("restore")).error == ""
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("tool", ["move", "undo of a purge", "undo of a deletion"])
 async def test_a_repair_into_another_queue_says_that_later_steps_keep_the_old_name(site, tool):
     await site.send(then=[NextMessage(queue="jobs", body="ship")])
@@ -219,6 +230,7 @@ async def redrive(site):
     site.cluster.expire()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("tool", [*TOOLS, "restore --stranded"])
 async def test_the_chain_of_a_restored_dead_letter_continues_after_its_redrive(site, tool):
     await send_dead_letter(site, [step("ship", then=[step("mail")])])
@@ -232,6 +244,7 @@ async def test_the_chain_of_a_restored_dead_letter_continues_after_its_redrive(s
     assert (await finish(site, "orders"), await finish(site, "steps")) == ([1], ["ship", "mail"])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("tool", TOOLS)
 async def test_the_ack_of_a_restored_dead_letter_continues_no_chain(site, tool):
     await send_dead_letter(site, [step("ship")])
@@ -241,6 +254,7 @@ async def test_the_ack_of_a_restored_dead_letter_continues_no_chain(site, tool):
     assert (await finish(site, "jobs"), await finish(site, "steps")) == ([1], [])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("tool", TOOLS)
 async def test_a_chain_that_has_sent_its_callback_stays_ended_when_its_dead_letter_returns(site, tool):
     await send_dead_letter(site, [step("ship"), REFUND])
@@ -267,6 +281,7 @@ async def test_a_restore_leaves_out_the_other_parts_of_a_batch_that_has_failed_f
     assert (left_out["cancelled"]["count"], site.copy("copy").info.delayed) == (1, 0)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("words", ["queues undelete jobs.dead --yes", f"restore {BACKUP} --queue jobs.dead --add"])
 async def test_the_dead_letter_that_has_cancelled_a_batch_returns_and_runs_outside_it(site, words):
     await fail_a_batch_fast(site)

@@ -84,6 +84,7 @@ def test_the_flags_here_are_those_of_the_command():
     assert own <= {name for name, _ in FLAGS.values()}
 
 
+@pytest.mark.sweep
 def test_flags_select_their_restore_unless_it_does_not_accept_them():
     for flags, outcome in outcomes():
         meant = meant_mode(flags)
@@ -93,6 +94,7 @@ def test_flags_select_their_restore_unless_it_does_not_accept_them():
         assert type(outcome) is (meant if is_valid else str), flags
 
 
+@pytest.mark.sweep
 def test_a_refusal_names_a_flag_that_is_wrong_or_missing():
     for flags, outcome in outcomes():
         if isinstance(outcome, str):

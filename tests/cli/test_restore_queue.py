@@ -30,6 +30,7 @@ def content(found: Sequence[PeekedMessage]) -> list[Any]:
     ]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("queue", ["jobs", "fair", "grouped", "later", "parted", "orders"])
 async def test_a_queue_has_its_settings_and_messages_again(
     raftq: Raftq, monkeypatch: pytest.MonkeyPatch, queue: str
@@ -63,6 +64,7 @@ async def test_a_queue_has_its_settings_and_messages_again(
     assert now.ready + now.delayed == count, "an interrupted restore continues"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("queue", ["jobs", "parted"])
 async def test_a_restored_queue_that_was_purged_can_be_restored_again(raftq: Raftq, queue: str) -> None:
     counts = []
@@ -75,6 +77,7 @@ async def test_a_restored_queue_that_was_purged_can_be_restored_again(raftq: Raf
     assert counts[1] == counts[0] > 0
 
 
+@pytest.mark.sweep
 async def test_a_restore_that_is_resumed_after_six_days_adds_nothing_twice(raftq):
     counts = []
     for _ in range(2):
@@ -84,6 +87,7 @@ async def test_a_restore_that_is_resumed_after_six_days_adds_nothing_twice(raftq
     assert counts[0] == counts[1] > 0
 
 
+@pytest.mark.sweep
 async def test_a_partition_is_not_restored_as_a_plain_queue_of_its_name(raftq: Raftq) -> None:
     restore = ("restore", str(BACKUP), "--queue")
     ended = await raftq(*restore, "parted.0", "--add")
@@ -123,6 +127,7 @@ def test_the_queue_is_in_the_namespace_of_the_request(given: str | None, token: 
     assert restore_queue.effective_namespace(given, None if token is None else {"namespace": token}) == namespace
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "how", [["--queue", "jobs"], ["--data", "new"], ["--data", "n1", "--node-id", "n1", "--cluster-id", "c2"]]
 )

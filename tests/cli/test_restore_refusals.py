@@ -34,6 +34,7 @@ async def lost(scene):
     return scene
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("method", "status", "left_out"),
     [
@@ -47,6 +48,7 @@ async def test_a_known_refusal_is_reported_and_the_rest_is_restored(lost, monkey
     assert (lost.bodies(), lost.copy().info.settings.paused) == ([b"1"], True)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("method", ["pause", "initialize_notes", "subscribe", "copy_signals", "enqueue_copies"])
 async def test_another_refusal_stops_the_restore(lost, monkeypatch, method):
     refuse_once(monkeypatch, method, 507)
@@ -106,6 +108,7 @@ async def test_a_token_for_a_queue_and_its_dead_letters_restores_them(scene, raf
     assert origins(scene) == ["default/orders"] * 2
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("page_messages", [1, 100])
 async def test_a_narrow_token_restores_no_dead_letter_without_its_origin(scene, raftq, monkeypatch, page_messages):
     monkeypatch.setattr("raftq.api.repairs.queue_copy.PAGE_MESSAGES", page_messages)
@@ -124,6 +127,7 @@ async def test_a_narrow_token_restores_no_dead_letter_without_its_origin(scene, 
     assert origins(scene) == [None, "default/orders", "default/orders"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("queues", "is_admin"), [(["orders"], True), (["mails"], True), (["orders", "mails"], False)])
 async def test_a_token_that_would_lose_the_chain_of_a_dead_letter_is_refused_and_a_better_one_continues(
     scene, raftq, queues, is_admin

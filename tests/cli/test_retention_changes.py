@@ -38,6 +38,7 @@ async def ready(client: AsyncClient, *queues: str) -> list[int]:
     return [(await client.stats(queue))["ready"] for queue in queues]
 
 
+@pytest.mark.sweep
 async def test_a_shorter_retention_discards_jobs_and_dead_letters_only_with_the_flag(
     raftq: Raftq, client: AsyncClient
 ) -> None:
@@ -60,6 +61,7 @@ async def test_a_shorter_retention_discards_jobs_and_dead_letters_only_with_the_
     assert await ready(client, "jobs", "jobs.dead") == [0, 0]
 
 
+@pytest.mark.sweep
 async def test_a_longer_retention_or_a_dead_letter_queue_needs_no_flag(raftq: Raftq, client: AsyncClient) -> None:
     await client.define_queue("jobs", {"retention_seconds": 3 * HOUR})
     await client.enqueue("jobs", [NewMessage(body="running"), NewMessage(body="waiting")])
@@ -135,6 +137,7 @@ async def test_messages_whose_age_is_unknown_count_as_too_old(
     assert "1 dead letter in jobs.dead" in (await retain(raftq, "1h")).error
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(4))
 async def test_a_change_discards_at_once_exactly_if_its_preview_says_so(
     raftq: Raftq, client: AsyncClient, seed: int

@@ -24,6 +24,7 @@ def prepare(raftq: Raftq, file: ClusterSecrets, loaded: ClusterSecrets) -> Path:
     return raftq.folder / "secret"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("file", "loaded", "command", "words"),
     [

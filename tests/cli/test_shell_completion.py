@@ -37,6 +37,7 @@ async def offered(raftq: Raftq, line: str) -> list[str]:
     return [answer.partition(",")[2] for answer in ended.out.split()]
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("patience")
 async def test_names_come_from_the_cluster(raftq: Raftq) -> None:
     for queue in ("orders.a", "orders.b", "jobs"):
@@ -68,6 +69,7 @@ async def test_errors_complete_nothing(raftq: Raftq, environment: dict[str, str]
     assert await offered(raftq, "raftq lease ") == []
 
 
+@pytest.mark.sweep
 async def test_a_press_of_tab_does_not_wait_for_the_client(raftq: Raftq) -> None:
     raftq.environment["PYTHONPROFILEIMPORTTIME"] = "1"
     asked = {"_RAFTQ_COMPLETE": "bash_complete", "COMP_WORDS": "raftq messages lease x", "COMP_CWORD": "3"}
@@ -77,6 +79,7 @@ async def test_a_press_of_tab_does_not_wait_for_the_client(raftq: Raftq) -> None
     assert "aiohttp" not in ended.error
 
 
+@pytest.mark.sweep
 async def test_bash_completes(raftq: Raftq) -> None:
     await raftq("enqueue", "orders", "x")
     script = (await raftq("completion", "bash")).out

@@ -19,6 +19,7 @@ async def send(raftq, kind="shop.charge", *, name=OWN, is_acked=False, **fields)
     return stored.id
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("archived")
 @pytest.mark.parametrize("is_acked", [False, True])
 async def test_the_output_begins_with_the_call(raftq, is_acked):
@@ -31,6 +32,7 @@ async def test_without_an_archive_the_output_says_why_the_call_is_missing(raftq)
     assert "Its task and arguments are not shown, because the archive is off." in shown.out
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("then", "label"),
     [(None, "result:"), ([NextMessage(queue="jobs", body=1)], "result of this step, not of its chain:")],
@@ -55,6 +57,7 @@ async def test_the_jobs_of_several_tasks_are_listed(raftq, queue):
     assert sorted(line.split() for line in shown.out.splitlines()[1:]) == expected
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("queue", [(), ("jobs",)])
 async def test_an_unknown_id_fails_like_an_unknown_message_and_names_the_outbox(raftq, queue):
     await send(raftq, name="other")
@@ -63,6 +66,7 @@ async def test_an_unknown_id_fails_like_an_unknown_message_and_names_the_outbox(
     assert "outbox" in shown.error
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("queue", [(), ("jobs",)])
 async def test_a_uuid_in_upper_case_finds_its_job_unless_another_has_exactly_that_id(raftq, queue):
     lower = await send(raftq)

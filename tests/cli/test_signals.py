@@ -13,12 +13,14 @@ async def wait(raftq: Raftq, name: str = "paid") -> str:
     return (await raftq("enqueue", "jobs", "ship", "--wait-for", name, "--delay", "60")).out.strip()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("value", ["false", "False", "null", "0", "-1.5", '{"ok": false}'])
 async def test_a_value_that_looks_like_json_is_not_sent_as_text_by_default(raftq: Raftq, value: str) -> None:
     assert "add --value-json or --value-text" in (await raftq("signal", "jobs", "paid", "--", value)).error
     assert (await raftq("signal", "jobs", "paid", "--value-text", "--", value)).out.startswith("stored")
 
 
+@pytest.mark.sweep
 async def test_lease_and_read_show_how_a_wait_has_ended(raftq: Raftq) -> None:
     for name in "paid", "paid", "late":
         await wait(raftq, name)
@@ -56,6 +58,7 @@ async def test_an_edit_asks_before_it_keeps_an_approval(raftq: Raftq) -> None:
     assert (await raftq("messages", "edit", "jobs", message_id, "ship twice", "--yes")).code == 0
 
 
+@pytest.mark.sweep
 async def test_an_encoded_value_is_printed_as_it_is(raftq: Raftq) -> None:
     message_id = await wait(raftq)
     raftq.node.replica.apply(SendSignal("default/jobs", "paid", b'"raftq-codec:AAAA"', 60_000))
@@ -64,6 +67,7 @@ async def test_an_encoded_value_is_printed_as_it_is(raftq: Raftq) -> None:
             assert "raftq-codec:AAAA" in (await raftq(*command, *options)).out
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("value", ["false", "0", '{"by":["ada"]}', '"yes"'])
 async def test_a_json_value_arrives_as_that_value(raftq: Raftq, value: str) -> None:
     await wait(raftq)

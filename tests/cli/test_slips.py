@@ -30,6 +30,7 @@ def test_only_a_user_without_a_url_is_advised_to_add_one(url: str | None, advice
             raise Unavailable("no node responds")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("name", "end", "ready"), [("a.txt", "jobs, 2 of them blank", 4), ("a.jsonl", "jobs", 2)])
 async def test_write_mentions_the_blank_lines_that_it_has_sent(
     raftq: Raftq, tmp_path: Path, name: str, end: str, ready: int

@@ -12,6 +12,7 @@ from tests.cli.conftest import Raftq
 from tests.cli.pseudo_terminal import Terminal
 
 
+@pytest.mark.sweep
 async def test_every_acknowledged_message_is_delivered_and_the_queue_is_deleted(raftq: Raftq) -> None:
     load = ("--producers", "2", "--consumers", "2", "--batch", "5", "--seconds", "0.3", "--size", "50")
     told = (await raftq("stress", *load, "--json")).json
@@ -22,6 +23,7 @@ async def test_every_acknowledged_message_is_delivered_and_the_queue_is_deleted(
     assert (await raftq("queues", "list", "--json")).json == {"queues": []}
 
 
+@pytest.mark.sweep
 async def test_it_keeps_to_a_rate(raftq: Raftq) -> None:
     load = ("--rate", "100", "--batch", "1", "--seconds", "0.5", "--consumers", "0")
     told = (await raftq("stress", *load, "--json")).json

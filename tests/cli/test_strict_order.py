@@ -39,6 +39,7 @@ async def drain(site: Site, queue: str = "jobs") -> list[object]:
     return bodies
 
 
+@pytest.mark.sweep
 async def test_the_commands_show_a_stop_and_only_a_skip_ends_it(site: Site) -> None:
     failed = await stop(site)
     assert f"stopped at the failed job {failed}" in (await site.raftq("queues", "groups", "jobs")).out
@@ -57,6 +58,7 @@ async def advised_redrives(site: Site, *queue: str) -> list[str]:
     return re.findall(r"`raftq (\w+ redrive [^`]+)`", " ".join(cause["help"] for cause in causes))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("settings", [{}, {"dead_letter_queue": "failed"}, {"partitions": 2}])
 async def test_the_advised_redrive_runs_no_job_that_was_skipped(site: Site, settings: dict) -> None:
     await site.client.define_queue("jobs", {"strict_order": True} | settings)
@@ -72,6 +74,7 @@ async def test_the_advised_redrive_runs_no_job_that_was_skipped(site: Site, sett
     assert await drain(site) == ["ada 1", "ada 2"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("fate", ["deleted", "redriven elsewhere", "moved"])
 async def test_a_redrive_is_advised_only_while_the_job_has_a_dead_letter(site: Site, fate: str) -> None:
     await stop(site)
@@ -89,6 +92,7 @@ async def test_a_redrive_is_advised_only_while_the_job_has_a_dead_letter(site: S
     assert [body for body in await drain(site) if body != "other"] == ([1, 2] if fate == "moved" else [])
 
 
+@pytest.mark.sweep
 async def test_settings_that_omit_strict_order_keep_it(site: Site, tmp_path) -> None:
     async def apply(lines: str) -> str:
         (file := tmp_path / "queues.toml").write_text(f'name = "shop"\n[queues.jobs]\n{lines}\n')
@@ -113,6 +117,7 @@ async def test_apply_announces_the_pause_of_a_queue_that_becomes_strict_with_a_b
     assert "delivers nothing until it has sorted" in (await site.raftq("apply", str(file), "--dry-run")).out
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_returned", [False, True])
 @pytest.mark.parametrize("tool", [tool for tool in TOOLS if tool != "move"])
 async def test_a_repair_keeps_a_stop_or_pauses_its_group_and_says_so(site: Site, tool: str, has_returned: bool) -> None:
@@ -135,6 +140,7 @@ async def test_a_repair_keeps_a_stop_or_pauses_its_group_and_says_so(site: Site,
         assert 2 in await drain(site)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_deleted", [False, True])
 async def test_the_undo_of_a_purge_into_another_queue_pauses_the_stopped_groups(site: Site, is_deleted: bool) -> None:
     await stop(site)
@@ -156,6 +162,7 @@ async def test_a_restore_into_a_queue_that_cannot_pause_a_group_copies_nothing(s
     assert ("max_leased_per_group" in ended.error, bool(ended.code), await drain(site)) == (True, True, []), ended
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("tool", TOOLS)
 async def test_a_second_repair_keeps_the_pause_of_the_first(site: Site, tool: str) -> None:
     await stop(site)
@@ -170,6 +177,7 @@ async def test_a_second_repair_keeps_the_pause_of_the_first(site: Site, tool: st
     assert await drain(site) == ["other"]
 
 
+@pytest.mark.sweep
 async def test_an_undo_pauses_a_stopped_group_whose_newer_jobs_would_pass_the_restored_ones(site: Site) -> None:
     await stop(site)
     await site.cause_need_for("undo of a purge")
@@ -195,6 +203,7 @@ async def take_undo_step(site: Site) -> bool:
     return (await site.client._exchange(ApiRequest("POST", "/v1/queues/jobs/archive/undo"), dict, {}))["done"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("partitions", [None, 2])
 @pytest.mark.parametrize("step_pauses", [2, 500])
 async def test_an_undo_pauses_many_groups_in_bounded_steps_and_reports_each_once(
@@ -220,6 +229,7 @@ async def test_an_undo_pauses_many_groups_in_bounded_steps_and_reports_each_once
     assert (left_out["stop"].count, "setting" in left_out) == (7, False)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("loses_target", [False, True])
 @pytest.mark.parametrize("steps", range(2, 6))
 async def test_no_job_passes_a_stop_if_an_undo_loses_its_memory_or_its_target(

@@ -21,6 +21,7 @@ from tests.cli.helpers import FACTS, _finding_of_each_cause
 from tests.client.fake_nodes import running
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", TEMPLATES)
 def test_each_command_that_a_cause_names_exists(kind: str) -> None:
     for command in re.findall("`raftq ([^`]+)`", TEMPLATES[kind].help):

@@ -51,6 +51,7 @@ def test_a_module_that_imports_the_tasks_of_two_workers_is_refused_and_names_the
         load_worker("web")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("photos", "queues", "levels"),
     [

@@ -50,6 +50,7 @@ async def test_a_restore_needs_admin_and_produce_before_it_changes_anything(
     assert (copy and copy.ready + copy.delayed) == (0 if exists else None)
 
 
+@pytest.mark.sweep
 async def test_a_token_is_made_used_listed_and_revoked(raftq: Raftq, admin: str, tmp_path: Path) -> None:
     raftq.environment["RAFTQ_TOKEN"] = admin
     grants = ("--grant", "produce:orders.*", "--grant", "consume:jobs")

@@ -28,6 +28,7 @@ def names(top: Top, size: tuple[int, int] = (80, 24)) -> list[str]:
     return [line.text.split()[0] for line in top.lines(*size) if line.text.startswith("queue-")]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("size", list(itertools.product((20, 40, 80, 160), (3, 10, 24, 100))))
 def test_it_fits_any_terminal(top: Top, size: tuple[int, int]) -> None:
     lines = top.lines(*size)
@@ -79,6 +80,7 @@ async def test_at_a_terminal(raftq: Raftq) -> None:
         assert await terminal.process.wait() == 0
 
 
+@pytest.mark.sweep
 async def test_the_terminal_is_restored_after_sigterm(raftq: Raftq) -> None:
     async with Terminal(raftq, "top") as terminal:
         await terminal.shows("q quit")

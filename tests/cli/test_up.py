@@ -75,6 +75,7 @@ def test_git_ignores_the_files_of_the_cluster_and_not_those_of_the_project(tmp_p
     assert (tmp_path / ".gitignore").read_text().count("/n1/") == 1
 
 
+@pytest.mark.sweep
 async def test_the_worker_of_the_banner_runs_the_call_of_the_banner(node, tmp_path, capsys, monkeypatch):
     up._show_first_steps(Mock(secure=None, nodes=[Mock(api_url=node.url)]), tmp_path)
     source, call, *_ = capsys.readouterr().out.partition("in another terminal:\n")[2].split("\n\n")

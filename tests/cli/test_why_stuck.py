@@ -82,6 +82,7 @@ async def test_a_large_backlog_comes_before_a_small_one_that_is_older(raftq: Raf
     assert [cause["queue"] for cause in (await raftq("why", "--json")).json["causes"]] == ["many", "few"]
 
 
+@pytest.mark.sweep
 async def test_many_queues_with_the_same_cause_are_one(raftq: Raftq) -> None:
     for at in range(8):
         await raftq("enqueue", f"jobs-{at}", "x")
@@ -93,6 +94,7 @@ async def test_many_queues_with_the_same_cause_are_one(raftq: Raftq) -> None:
     assert others[0] == "look   jobs-7  (paused)"
 
 
+@pytest.mark.sweep
 async def test_a_type_is_muted_for_one_queue(raftq: Raftq) -> None:
     for queue in ("jobs", "other"):
         await raftq("enqueue", queue, "a")
@@ -114,6 +116,7 @@ async def test_a_wrong_mute_says_what_to_write(raftq: Raftq) -> None:
     assert (await raftq("why", "none")).code == Exit.REFUSED
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", TEMPLATES)
 def test_the_commands_that_help_exist(kind: CauseType) -> None:
     for words in re.findall(r"`raftq ([^`]+)`", TEMPLATES[kind].help):
@@ -127,6 +130,7 @@ def test_the_commands_that_help_exist(kind: CauseType) -> None:
                 assert word in {flag for option in command.params for flag in option.opts}, words
 
 
+@pytest.mark.sweep
 async def test_a_queue_shows_its_dropped_duplicates_and_skipped_ticks(raftq: Raftq) -> None:
     async with AsyncClient(raftq.node.url) as client:
         for queue in ("jobs", "other"):
@@ -142,6 +146,7 @@ async def test_a_queue_shows_its_dropped_duplicates_and_skipped_ticks(raftq: Raf
     assert (await raftq("why", "jobs", "--json")).json["skipped_ticks"] == {"sync-jobs": 3}
 
 
+@pytest.mark.sweep
 async def test_the_summary_names_a_queue_without_a_worker_before_it_is_stuck(raftq: Raftq) -> None:
     for queue in "forgotten", "served", "muted":
         await raftq("enqueue", queue, "a", "b")

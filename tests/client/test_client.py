@@ -103,6 +103,7 @@ async def test_rejected_messages_are_found_in_the_dead_letter_queue(client: Asyn
         await client.change_queue("none", {})
 
 
+@pytest.mark.sweep
 async def test_an_enqueue_waits_for_room_in_a_full_queue(node: Node) -> None:
     sent: list[str] = []
     async with client_of(node, lambda exchange: sent.append(exchange.url)) as client:

@@ -42,6 +42,7 @@ async def stranger(request):
     await runner.cleanup()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("stranger", "kind", "words"),
     [

@@ -42,6 +42,7 @@ async def check_outcomes(client):
     assert letter.dead_letter.reason.startswith("rejected: ZeroDivisionError")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "name", ["django.db", "opentelemetry.trace", "flask", "sentry_sdk", "gevent.monkey", "eventlet.patcher"]
 )
@@ -80,6 +81,7 @@ async def test_a_failure_to_close_djangos_connections_is_only_logged(client, mon
     assert caplog.text.count("the integration with Django failed") == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("owner", "broken"), [(ParentBased, "should_sample"), (Span, "end"), (propagate, "get_global_textmap")]
 )

@@ -73,6 +73,7 @@ def test_a_handler_that_declares_new_messages_gets_them():
     assert got == [message]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("options", "count"),
     [

@@ -21,6 +21,7 @@ def fields(kind: Any) -> set[str]:
     return {*kind.__struct_fields__} if issubclass(kind, msgspec.Struct) else {*kind.__annotations__}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("ours", "theirs", "different"), PAIRS, ids=lambda value: getattr(value, "__name__", ""))
 def test_the_client_and_the_api_have_the_same_fields(ours: Any, theirs: Any, different: set[str]) -> None:
     assert fields(ours) ^ fields(theirs) == different

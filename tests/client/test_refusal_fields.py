@@ -52,6 +52,7 @@ def check_refusal(status, problem, fields) -> None:
     assert isinstance(error, BatchCancelled) == (fields == CANCELLED)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("route", "body", "fields"), REFUSALS)
 async def test_a_refusal_has_its_fields(route, body, fields) -> None:
     node, (method, path) = MemoryNode(), route.split()

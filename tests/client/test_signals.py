@@ -24,6 +24,7 @@ def example(name: str, monkeypatch: pytest.MonkeyPatch) -> Any:
     return module
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("events", "printed"),
     [

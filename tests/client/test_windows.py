@@ -7,6 +7,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.sweep
+
 AS_ON_WINDOWS = """
 import asyncio, os, signal, sys
 

@@ -15,6 +15,7 @@ def _machine(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(8)), raising=False)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("groups", "files", "cores"),
     [

@@ -21,6 +21,7 @@ except MemoryError:
 """
 
 
+@pytest.mark.sweep
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 @pytest.mark.parametrize("encode", ["as_msgpack", "as_json"])
 def test_a_value_that_does_not_fit_into_memory_ends_no_process(encode: str) -> None:

@@ -18,6 +18,7 @@ def test_a_port_is_given_once(monkeypatch: pytest.MonkeyPatch) -> None:
     assert len({free_port() for _ in range(30)}) == 30
 
 
+@pytest.mark.sweep
 def test_two_processes_are_not_given_one(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two tests at once drew overlapping ports before the nodes of either listened."""
     monkeypatch.setattr(free_ports, "_RANGE", range(FROM, FROM + 60))
@@ -40,6 +41,7 @@ def test_a_port_that_somebody_listens_on_is_not_given(monkeypatch: pytest.Monkey
         assert free_port() > port
 
 
+@pytest.mark.sweep
 def test_that_none_is_free_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
     """As where a process may open no more files: it would look for ever."""
     port = free_port()

@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from raftq.common.percentiles import percentile
 
 
+@pytest.mark.sweep
 @given(st.lists(st.integers(), min_size=1).map(sorted), st.floats(0.01, 1))
 def test_percentile_is_the_least_value_that_covers_the_share(ordered: list[int], share: float) -> None:
     value = percentile(ordered, share)

@@ -40,6 +40,7 @@ def test_only_the_certificates_of_the_file_are_trusted(
     assert create_context(tmp_path / "ca").cert_store_stats()["x509"] == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("create", [create_context, process._ssl_context], ids=["client", "lease guard"])
 @pytest.mark.parametrize("encoding", ["utf-8", "cp1252", "utf-8-sig", "utf-16"])
 def test_a_bundle_may_have_accents_in_its_comments(
@@ -49,6 +50,7 @@ def test_a_bundle_may_have_accents_in_its_comments(
     assert create(str(tmp_path / "ca")).cert_store_stats()["x509"] == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("mark", [b"", codecs.BOM_UTF8, codecs.BOM_UTF16_LE])
 @pytest.mark.parametrize("kind", ["empty", "text", "key", "revocations"])
 def test_a_file_without_a_certificate_is_refused(

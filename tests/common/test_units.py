@@ -5,6 +5,7 @@ import pytest
 from raftq.common import units
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("text", "seconds"),
     [
@@ -47,6 +48,7 @@ def test_a_plain_number_counts_in_the_unit_of_its_setting():
     assert units.seconds("2s", "ms") == 2
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "text",
     [
@@ -105,6 +107,7 @@ def test_what_is_not_a_size_is_refused_with_the_forms(text):
         units.size(text)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("text", "forms"),
     [
@@ -130,6 +133,7 @@ def test_durations_and_sizes_with_a_unit_may_have_three_decimals():
         units.seconds("1,500s")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("text", ["1 000", "1.000.000", "1,000,000", "1'000", "1,5", "1 000 kB", "1,5h"])
 @pytest.mark.parametrize("read", [units.seconds, units.size, units.number, units.integer])
 def test_any_other_separator_is_refused_with_the_right_one(read, text):

@@ -17,6 +17,7 @@ from raftq.common.url_secrets import START_CHARACTERS, printable_urls, start_wit
 from raftq.common.urls import node_urls
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("template", "secret"),
     [
@@ -66,6 +67,7 @@ def test_only_the_secret_is_hidden(template: str, secret: str) -> None:
     assert without_secrets(template.format(secret)) == template.format("***")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "text",
     [
@@ -98,6 +100,7 @@ def test_a_text_without_a_secret_stays_as_it_is(text: str) -> None:
     assert without_secrets(text) == text
 
 
+@pytest.mark.sweep
 @given(
     before=st.text(string.printable),
     after=st.text(string.printable),
@@ -112,6 +115,7 @@ def test_an_escaped_secret_is_hidden_in_any_text(before: str, after: str, secret
 NAMES = st.text(string.ascii_letters + string.digits + "-_", min_size=20, max_size=70)
 
 
+@pytest.mark.sweep
 @given(
     before=st.text(string.printable),
     after=st.text(string.printable),
@@ -126,6 +130,7 @@ def test_the_secret_of_a_webhook_is_hidden_in_any_text(
     assert f" {host}{webhook}{secret[:4]}*** " in hidden
 
 
+@pytest.mark.sweep
 @given(st.lists(NAMES.filter(lambda name: "hook" not in name.lower()), max_size=4).map("/".join))
 def test_other_paths_stay_readable_beside_a_webhook(path: str) -> None:
     text = f"https://example.org/hooks/7 https://example.org/{path}"
@@ -138,11 +143,13 @@ def test_the_webhook_that_urllib_refuses_for_its_line_break_is_hidden() -> None:
     assert "'/hooks/SECR***\\n'" in without_secrets(str(opening.value))
 
 
+@pytest.mark.sweep
 @given(st.lists(st.sampled_from([*'a1:/@?&=#"\\ \n,.', "://", "?key=", "http://a:", "Invalid port: '"])).map("".join))
 def test_a_line_of_json_stays_valid(text: str) -> None:
     assert json.loads(without_secrets(json.dumps({"event": text, "to": "ada@example.org"}))).keys() == {"event", "to"}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("start", "repeated"),
     [
@@ -221,6 +228,7 @@ SECRET_TEXTS = [
 ]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("secret", SECRET_TEXTS)
 def test_neither_the_end_of_a_block_nor_the_cut_of_a_long_text_leaves_a_piece_of_a_secret(secret: str) -> None:
     for limit, hide in (1024, without_secrets), (START_CHARACTERS, start_without_secrets):
@@ -229,6 +237,7 @@ def test_neither_the_end_of_a_block_nor_the_cut_of_a_long_text_leaves_a_piece_of
             assert not {"Q", "7"} & set(hidden), padding
 
 
+@pytest.mark.sweep
 @given(
     st.lists(
         st.sampled_from([*SECRET_TEXTS, *'@:/=" \n\\', "x" * 500, "x " * 250]) | st.text(string.printable, max_size=5),
@@ -242,6 +251,7 @@ def test_the_fast_search_hides_what_the_patterns_find_in_the_whole_text(text: st
 HINTED = url_secrets._TOKEN, url_secrets._PASSWORD, url_secrets._PIECE, url_secrets._PARAMETER
 
 
+@pytest.mark.sweep
 @given(st.one_of(st.from_regex(pattern, alphabet=string.printable) for pattern in HINTED))
 def test_each_match_of_a_pattern_has_its_hint(text: str) -> None:
     assert without_secrets(text) == searched_as_a_whole(text)

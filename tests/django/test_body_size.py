@@ -41,6 +41,7 @@ def requests(monkeypatch):
     return body_size.internals.exchange
 
 
+@pytest.mark.sweep
 def test_a_large_next_step_raises_like_in_a_direct_call(shop):
     def enqueue(text):
         last = shop.note.using(then=[shop.note.message(text)]).message("second")
@@ -57,6 +58,7 @@ def test_a_large_next_step_raises_like_in_a_direct_call(shop):
     assert shop.run() == ["first", "second", "x" * 15_000]
 
 
+@pytest.mark.sweep
 def test_a_large_call_raises_the_error_of_a_direct_call_and_its_transaction_continues(shop):
     with pytest.raises(Refused) as direct:
         shop.note.enqueue(LARGE)
@@ -102,6 +104,7 @@ BODIES = {
 }
 
 
+@pytest.mark.sweep
 @settings(max_examples=12, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(kind=st.sampled_from(list(BODIES)), excess=st.integers(0, 1))
 def test_the_outbox_refuses_exactly_the_bodies_that_a_node_refuses(upload, kind, excess):
@@ -109,6 +112,7 @@ def test_the_outbox_refuses_exactly_the_bodies_that_a_node_refuses(upload, kind,
     assert is_refused(upload, body, rolled_back) == is_refused(upload, body, nullcontext) == bool(excess)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("response", [{"body_bytes_max": 2 * LIMIT}, Unavailable("no node")], ids=str)
 def test_a_large_call_is_stored_unless_a_node_names_a_lower_limit(shop, requests, response):
     requests.side_effect = [response]

@@ -25,6 +25,7 @@ def _forget_worker() -> Iterator[None]:
         yield
 
 
+@pytest.mark.sweep
 def test_tasks_that_fit_pass_and_are_not_run(client: Client, capsys: pytest.CaptureFixture[str]) -> None:
     tasks.done.clear()
     tasks.note.enqueue("second", times=2)
@@ -84,6 +85,7 @@ def with_tenant(function):
     return wrapper
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("decorator", "args", "status"),
     [
@@ -108,6 +110,7 @@ def test_a_decorated_task_fails_only_if_it_certainly_cannot_run(client, capsys, 
     assert json.loads(capsys.readouterr().out)["queues"][0]["handlers"]["tests.django.tasks.bill"]["status"] == status
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("job", "text"),
     [

@@ -71,6 +71,7 @@ def first_attempt_rolled_back():
     return transaction.atomic() if current_delivery().failures else rolled_back()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("codec", [None, REVERSED], ids=["plain", "codec"])
 @pytest.mark.parametrize("form", [checkpoint, checkpoint_call])
 def test_a_rolled_back_checkpoint_is_neither_skipped_nor_repeated(bank, form, codec):
@@ -82,6 +83,7 @@ def test_a_rolled_back_checkpoint_is_neither_skipped_nor_repeated(bank, form, co
     assert bank.calls == {"book": 1}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("codec", [None, REVERSED], ids=["plain", "codec"])
 def test_a_committed_checkpoint_is_skipped_even_if_an_earlier_callback_raises(bank, codec):
     def fulfil():
@@ -97,6 +99,7 @@ BLOCKS = {"none": nullcontext, "committed": transaction.atomic, "rolled back": f
 STEPS = st.lists(st.tuples(st.sampled_from(list(BLOCKS)), st.sampled_from(["read", "book", "own block"])), max_size=4)
 
 
+@pytest.mark.sweep
 @settings(max_examples=12, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(steps=STEPS)
 @example(steps=[("none", "own block"), ("committed", "book"), ("rolled back", "read")])
@@ -125,6 +128,7 @@ def test_no_call_is_repeated_and_no_job_succeeds_without_its_rows(bank, steps):
     assert bank.rows() == [name for name, block in writes.items() if block != "rolled back"]
 
 
+@pytest.mark.sweep
 def test_a_rollback_to_a_manual_savepoint_counts(bank):
     def fulfil():
         with transaction.atomic():
@@ -135,6 +139,7 @@ def test_a_rollback_to_a_manual_savepoint_counts(bank):
     assert UNCOMMITTED in bank.run(fulfil)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("writes_orders", [False, True])
 def test_only_the_databases_in_which_the_function_has_written_must_commit(bank, writes_orders):
     def book():
@@ -156,6 +161,7 @@ def test_only_the_databases_in_which_the_function_has_written_must_commit(bank, 
     assert bank.calls == {"book": 1}
 
 
+@pytest.mark.sweep
 def test_a_signal_that_a_rollback_has_dropped_is_not_skipped(bank):
     waiting = Worker().handler("payments")(lambda: None)
 
@@ -166,6 +172,7 @@ def test_a_signal_that_a_rollback_has_dropped_is_not_skipped(bank):
     assert UNCOMMITTED in bank.run(fulfil)
 
 
+@pytest.mark.sweep
 def test_a_result_that_is_too_large_raises_before_the_commit(bank):
     @transaction.atomic
     def fulfil():
@@ -175,6 +182,7 @@ def test_a_result_that_is_too_large_raises_before_the_commit(bank):
     assert (bank.calls, bank.rows()) == ({"book": 1}, [])
 
 
+@pytest.mark.sweep
 def test_a_call_is_recorded_even_if_only_its_marker_has_room(bank, client):
     @transaction.atomic
     def fulfil():
@@ -186,6 +194,7 @@ def test_a_call_is_recorded_even_if_only_its_marker_has_room(bank, client):
     assert client.job("orders.dead", dead.id).checkpoints == ["filler", "book"]
 
 
+@pytest.mark.sweep
 def test_a_job_may_settle_its_message_before_the_commit(bank):
     callbacks = []
 
@@ -199,6 +208,7 @@ def test_a_job_may_settle_its_message_before_the_commit(bank):
     assert (bank.rows(), callbacks) == (["book"], ["ran"])
 
 
+@pytest.mark.sweep
 def test_a_worker_that_knows_no_transactions_finds_only_real_results_under_the_names(bank, client):
     def fulfil():
         checkpoint("read", bank.read)
@@ -217,6 +227,7 @@ def test_the_mark_stays_with_its_checkpoint_if_an_older_worker_adds_others():
     assert found == [msgpack.encode(1), progress_record.UNCOMMITTED, msgpack.encode(3)]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("block", [nullcontext, transaction.atomic])
 def test_a_transaction_takes_little_of_the_room_of_checkpoints(bank, block):
     names = [f"{number:0530}" for number in range(30)]  # 99 % of the room
@@ -240,6 +251,7 @@ def test_in_a_test_case_which_never_commits_a_checkpoint_counts_at_once(bank):
     assert bank.calls == {"book": 1}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("sql", "expected"),
     [

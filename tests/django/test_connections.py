@@ -38,6 +38,7 @@ def fail(monkeypatch):
     return fail
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("raises", [False, True])
 def test_a_middleware_gets_a_new_connection_if_it_broke_during_the_function(shop, fail, raises):
     @shop.worker.middleware
@@ -59,6 +60,7 @@ def test_a_middleware_gets_a_new_connection_if_it_broke_during_the_function(shop
     assert shop.run() == ["recorded"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("in_thread", THREADS.values(), ids=THREADS)
 def test_a_job_gets_a_new_connection_after_a_middleware_has_caught_an_error(shop, fail, in_thread):
     @shop.worker.middleware
@@ -71,6 +73,7 @@ def test_a_job_gets_a_new_connection_after_a_middleware_has_caught_an_error(shop
     assert shop.run() == ["breaks", "next"]
 
 
+@pytest.mark.sweep
 def test_healthy_connections_are_kept_without_a_query_and_closed_at_the_stop(shop, monkeypatch):
     monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", None)
     monkeypatch.setattr(type(connections["default"]), "is_usable", lambda _: pytest.fail("a needless query"))
@@ -95,6 +98,7 @@ def test_healthy_connections_are_kept_without_a_query_and_closed_at_the_stop(sho
     assert own.connection is not None
 
 
+@pytest.mark.sweep
 def test_a_worker_leaves_the_transaction_of_a_test_open(shop):
     @shop.worker.task(retries=0)
     async def fail():
@@ -107,6 +111,7 @@ def test_a_worker_leaves_the_transaction_of_a_test_open(shop):
         assert not query().closed_in_transaction
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("pool", "concurrency", "warns"),
     [(True, 4, False), (True, 5, True), ({"max_size": 2, "min_size": 1}, 3, True), ({"min_size": 8}, 8, False)],
@@ -118,6 +123,7 @@ def test_a_worker_warns_if_its_threads_outnumber_the_pool(shop, monkeypatch, cap
     assert ("pool of the database 'stock'" in caplog.text) == warns
 
 
+@pytest.mark.sweep
 def test_until_empty_waits_for_the_rows_of_its_last_job_but_not_for_rows_that_stay(shop, monkeypatch):
     @shop.worker.task
     def step(number: int):
@@ -144,6 +150,7 @@ def test_until_empty_says_if_it_gives_up_on_an_outbox(shop, monkeypatch, caplog)
     assert "rows may still wait in the database default" in caplog.text
 
 
+@pytest.mark.sweep
 def test_the_queries_of_a_job_are_instrumented_and_those_of_the_relay_are_not(shop, monkeypatch):
     seen = {"patch": [], "wrapper": []}
     execute = CursorWrapper.execute
@@ -177,6 +184,7 @@ def test_the_queries_of_a_job_are_instrumented_and_those_of_the_relay_are_not(sh
     assert sentry_sdk.get_isolation_scope() not in scopes
 
 
+@pytest.mark.sweep
 def test_the_rollback_of_one_async_job_keeps_the_call_of_another(shop, caplog):
     is_open, has_enqueued = asyncio.Event(), asyncio.Event()
 
@@ -207,6 +215,7 @@ def test_the_rollback_of_one_async_job_keeps_the_call_of_another(shop, caplog):
 LEAKS = {"atomic": lambda: transaction.atomic().__enter__(), "manual": lambda: transaction.set_autocommit(False)}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("leak", LEAKS.values(), ids=LEAKS)
 @pytest.mark.parametrize("is_async", [False, True])
 def test_a_transaction_that_a_job_leaves_open_ends_with_it(shop, leak, is_async):
@@ -226,6 +235,7 @@ def test_a_transaction_that_a_job_leaves_open_ends_with_it(shop, leak, is_async)
     assert shop.run() == ["kept"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("leak", LEAKS.values(), ids=LEAKS)
 @pytest.mark.parametrize("is_async", [False, True])
 def test_a_transaction_that_a_bulk_call_leaves_open_ends_with_it(shop, leak, is_async):
@@ -249,6 +259,7 @@ def note_state(shop):
     shop.seen.append("own transaction" if is_own else "in the open transaction")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("leak", ["atomic", "manual"])
 def test_a_transaction_that_a_job_leaves_in_an_executors_thread_takes_no_later_jobs_rows(shop, leak):
     @shop.worker.task(retries=1, backoff_seconds=0.01)
@@ -262,6 +273,7 @@ def test_a_transaction_that_a_job_leaves_in_an_executors_thread_takes_no_later_j
     assert shop.run() == ["own transaction"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("commits", [False, True])
 def test_a_transaction_that_begins_after_its_jobs_timeout_may_commit_and_takes_no_later_jobs_rows(shop, commits):
     has_ended = threading.Event()
@@ -292,6 +304,7 @@ def test_a_transaction_that_begins_after_its_jobs_timeout_may_commit_and_takes_n
     assert shop.run() == ["still open", "own transaction"]
 
 
+@pytest.mark.sweep
 def test_the_transaction_of_a_task_that_outlives_its_job_stays_open(shop):
     may_begin = asyncio.Event()
 

@@ -72,6 +72,7 @@ WAYS = {
 }
 
 
+@pytest.mark.sweep
 def test_a_call_is_sent_if_and_only_if_its_transaction_commits_and_has_no_id(app, client):
     with transaction.atomic():
         for name, enqueue in WAYS.items():
@@ -100,6 +101,7 @@ def test_the_unsent_result_of_an_async_handler_can_still_be_awaited(app):
 STEPS = st.recursive(st.sampled_from(list(WAYS)), lambda steps: st.tuples(st.booleans(), st.lists(steps, max_size=3)))
 
 
+@pytest.mark.sweep
 @hypothesis_settings(max_examples=25, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(steps=st.lists(STEPS, max_size=4), has_outbox=st.booleans())
 def test_exactly_the_calls_that_returned_and_were_not_rolled_back_run(app, steps, has_outbox):
@@ -129,6 +131,7 @@ def test_exactly_the_calls_that_returned_and_were_not_rolled_back_run(app, steps
     assert sorted(app.seen) == sorted(kept)
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("no_outbox")
 def test_without_an_outbox_each_call_raises_names_the_cures_and_is_logged(app, client, caplog):
     with transaction.atomic():
@@ -139,6 +142,7 @@ def test_without_an_outbox_each_call_raises_names_the_cures_and_is_logged(app, c
     assert caplog.text.count("nothing was sent to") == len(WAYS)
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("no_outbox")
 def test_outside_a_transaction_and_in_on_commit_each_call_has_an_id(app, caplog):
     def enqueue_all():
@@ -151,6 +155,7 @@ def test_outside_a_transaction_and_in_on_commit_each_call_has_an_id(app, caplog)
     assert (len(ids), caplog.messages) == (2 * len(WAYS), [])
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("no_outbox")
 def test_a_callback_ignores_the_block_of_another_database_but_not_its_own(app):
     def callback():
@@ -169,6 +174,7 @@ def test_a_callback_ignores_the_block_of_another_database_but_not_its_own(app):
     assert app.run() == sorted(WAYS)
 
 
+@pytest.mark.sweep
 def test_with_an_outbox_a_callback_of_a_commit_survives_the_rollback_of_another_database(app):
     def callback():
         assert app.book.enqueue("handler").id
@@ -184,6 +190,7 @@ def test_with_an_outbox_a_callback_of_a_commit_survives_the_rollback_of_another_
     assert app.run() == ["handler", "task"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("setting", [None, "tests.django.tasks.worker"])
 def test_with_the_app_a_block_that_a_callback_opens_in_another_database_refuses_the_call(app, setting):
     callback = transaction.atomic("orders")(partial(app.book.enqueue, "refused"))
@@ -193,6 +200,7 @@ def test_with_the_app_a_block_that_a_callback_opens_in_another_database_refuses_
         transaction.on_commit(callback)
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("no_outbox")
 @pytest.mark.parametrize("fixture", [nullcontext, transaction.atomic])
 def test_the_transaction_of_a_test_case_raises_nothing_but_a_block_within_it_does(app, fixture):
@@ -202,6 +210,7 @@ def test_the_transaction_of_a_test_case_raises_nothing_but_a_block_within_it_doe
             app.note.enqueue("refused")
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("no_outbox")
 @hypothesis_settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=20)
 @given(blocks=st.lists(st.sampled_from([in_a_test_case, transaction.atomic]), min_size=1, max_size=4))
@@ -228,6 +237,7 @@ def test_a_test_case_captures_only_the_callbacks_of_its_own_block(fixture):
     assert called == ["captured"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("fixture", [nullcontext, transaction.atomic])
 def test_in_a_test_case_a_handler_sends_at_once_and_a_task_of_the_project_does_not(app, fixture):
     with fixture(), in_a_test_case():
@@ -236,6 +246,7 @@ def test_in_a_test_case_a_handler_sends_at_once_and_a_task_of_the_project_does_n
     assert app.run() == ["sent"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("way", WAYS)
 def test_a_read_only_transaction_refuses_each_call_and_logs_that(app, client, caplog, way):
     with transaction.atomic(), connection.cursor() as cursor:
@@ -256,6 +267,7 @@ def test_another_error_of_the_database_is_no_refusal(app):
             app.note.enqueue("fails")
 
 
+@pytest.mark.sweep
 def test_a_script_without_autocommit_loses_no_message_after_its_last_commit(app, caplog):
     transaction.set_autocommit(False)
     app.book.enqueue("handler")
@@ -266,6 +278,7 @@ def test_a_script_without_autocommit_loses_no_message_after_its_last_commit(app,
     assert app.run() == ["handler", "task"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("difference", ["cluster", "namespace", "token", "codec"])
 def test_a_worker_whose_calls_the_relay_would_send_otherwise_is_refused(app, difference):
     other_codec = SimpleNamespace(**vars(REVERSED), key=2)
@@ -294,6 +307,7 @@ def test_in_a_named_namespace_the_outbox_takes_only_the_calls_of_its_own_token(a
     assert connection.cursor().execute("SELECT queue FROM raftq_outbox_messages").fetchall() == [("index",)] * 3
 
 
+@pytest.mark.sweep
 def test_a_group_is_refused_in_a_transaction_since_a_later_call_could_overtake_it(app):
     calls = [
         partial(app.book.enqueue, "refused", group="ada"),
@@ -307,6 +321,7 @@ def test_a_group_is_refused_in_a_transaction_since_a_later_call_could_overtake_i
     assert app.run() == []
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("way", ["on_commit", "outbox.enqueue"])
 def test_each_advised_way_keeps_the_order_of_a_group(app, way):
     def enqueue(text):
@@ -330,6 +345,7 @@ def test_a_task_of_the_projects_worker_keeps_its_group_in_a_transaction(app):
     assert [each.group for each in recorder.enqueued(app.note)] == ["ada"]
 
 
+@pytest.mark.sweep
 def test_a_handler_has_the_limits_of_the_outbox_and_its_usual_checks(app):
     with transaction.atomic():
         for option in "replace_key", "batch":
@@ -340,6 +356,7 @@ def test_a_handler_has_the_limits_of_the_outbox_and_its_usual_checks(app):
     assert app.run() == []
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("setting", [None, "tests.django.tasks.worker"])
 def test_outbox_false_sends_at_once_for_a_worker_a_handler_or_a_bulk_handler(app, setting):
     direct = Worker(outbox=False)
@@ -369,6 +386,7 @@ def test_the_option_takes_only_false(value):
             declare(outbox=value)
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("no_outbox")
 def test_a_client_and_the_explicit_outbox_need_no_setting(app, client):
     with transaction.atomic():
@@ -387,6 +405,7 @@ def test_an_eager_recorder_runs_a_handlers_message_in_a_transaction_with_its_opt
     assert (first.attributes["user"], first.priority) == ("ada", 5)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("setting", "of_worker", "of_handler", "warnings"),
     [(None, None, None, 1), ("mysite.worker", None, None, 0), (None, False, None, 0), (None, None, False, 0)],
@@ -402,6 +421,7 @@ def test_a_declaration_warns_of_atomic_requests_without_an_outbox(
     assert caplog.text.count("ATOMIC_REQUESTS") == warnings
 
 
+@pytest.mark.sweep
 def test_a_task_warns_of_atomic_requests_too(shop, monkeypatch, caplog):
     def ship(): ...
 
@@ -411,6 +431,7 @@ def test_a_task_warns_of_atomic_requests_too(shop, monkeypatch, caplog):
     assert "ATOMIC_REQUESTS" in caplog.text
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("no_outbox")
 def test_the_check_warns_of_atomic_requests_that_were_configured_after_the_declarations(app, monkeypatch, caplog):
     monkeypatch.setitem(settings.DATABASES["default"], "ATOMIC_REQUESTS", True)

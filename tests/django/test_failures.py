@@ -64,6 +64,7 @@ def check_failed(result, finished, error, attempts):
         assert getattr(result, name) == getattr(sent, name)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("task", "error", "attempts"),
     [
@@ -82,6 +83,7 @@ def test_a_failed_task_finishes_once_with_its_times_and_workers(run, finished, t
     assert "unknown" not in result.worker_ids
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("is_temporary", "attempts"), [(True, 2), (False, 1)])
 def test_retry_on_decides_when_a_task_finishes(run, finished, is_temporary, attempts):
     result = tasks.raises_with_a_cause.enqueue(is_temporary)
@@ -102,6 +104,7 @@ def test_retry_on_judges_the_original_exception_in_a_process_and_spares_a_timeou
     assert [result.attempts for result in results] == [2, 1, 2]
 
 
+@pytest.mark.sweep
 def test_a_successful_retry_keeps_the_start_of_the_first_attempt(run):
     result = fail.enqueue(1)
     run("default")
@@ -110,6 +113,7 @@ def test_a_successful_retry_keeps_the_start_of_the_first_attempt(run):
     assert result.started_at < result.last_attempted_at
 
 
+@pytest.mark.sweep
 def test_a_failing_receiver_of_task_started_fails_the_attempt(run, finished):
     def receive(**_):
         raise KeyError
@@ -124,6 +128,7 @@ def test_a_failing_receiver_of_task_started_fails_the_attempt(run, finished):
     assert done == []
 
 
+@pytest.mark.sweep
 def test_a_task_finishes_at_the_failure_limit_of_its_queue(client, run, finished):
     client.queue("default.dead").define()
     client.queue("default").define(max_failures=1, dead_letter_queue="default.dead")
@@ -144,6 +149,7 @@ def test_a_task_that_crashes_its_process_finishes(client, finished, monkeypatch)
     assert result.started_at is not None
 
 
+@pytest.mark.sweep
 def test_a_task_that_has_crashed_its_workers_finishes(client, run, finished):
     result = note.enqueue("a")
     for _ in range(3):
@@ -153,6 +159,7 @@ def test_a_task_that_has_crashed_its_workers_finishes(client, run, finished):
     check_failed(result, finished, JobCrashed, 3)
 
 
+@pytest.mark.sweep
 def test_a_task_that_cannot_be_imported_finishes_under_its_own_name(run, finished, monkeypatch):
     result = tasks.raises.enqueue()
     monkeypatch.delattr(tasks, "raises")
@@ -162,6 +169,7 @@ def test_a_task_that_cannot_be_imported_finishes_under_its_own_name(run, finishe
     assert result.started_at is not None
 
 
+@pytest.mark.sweep
 def test_a_function_that_is_no_longer_a_task_finishes(run, finished, monkeypatch):
     result = tasks.raises.enqueue()
     monkeypatch.setattr(tasks, "raises", tasks.raises.func)
@@ -169,6 +177,7 @@ def test_a_function_that_is_no_longer_a_task_finishes(run, finished, monkeypatch
     check_failed(result, finished, Rejected, 1)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("blocks", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_a_running_task_that_is_cancelled_fails(client, run, finished, blocks):
     result = tasks.is_cancelled.enqueue(blocks)
@@ -180,6 +189,7 @@ def test_a_running_task_that_is_cancelled_fails(client, run, finished, blocks):
         assert "cancelled" in each.errors[0].traceback
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("reason", ["cancelled", "retention"])
 def test_a_task_that_is_removed_while_it_waits_fails(client, run, reason):
     run("default")
@@ -207,6 +217,7 @@ def test_a_result_that_was_stored_with_the_metadata_of_django_tasks_is_read(clie
     assert (result.return_value, result.args) == (7, ["a"])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("package", ["raftq.client.worker", "raftq.worker"])
 def test_a_stored_error_of_the_worker_has_its_class_whichever_release_stored_it(client, package):
     sent = client.queue("default").enqueue({"task": note.module_path})

@@ -15,6 +15,7 @@ OF_TASKS = {*OF_BOTH, "progress_timeout_seconds"}
 pytestmark = pytest.mark.parametrize("name", HandlerOptions._fields)
 
 
+@pytest.mark.sweep
 def test_a_task_has_an_option_or_refuses_it(name):
     option = {name: OPTION_VALUES[name]}
     assert (name in RaftqTask.__dataclass_fields__) == (name in OF_TASKS)

@@ -32,6 +32,7 @@ WAYS = {
 }
 
 
+@pytest.mark.sweep
 def test_a_task_is_sent_if_and_only_if_its_transaction_commits(shop, client):
     with transaction.atomic():
         for name, enqueue in WAYS.items():
@@ -43,6 +44,7 @@ def test_a_task_is_sent_if_and_only_if_its_transaction_commits(shop, client):
     assert sorted(shop.run()) == sorted(WAYS)
 
 
+@pytest.mark.sweep
 def test_outside_a_transaction_each_way_sends_at_once_also_from_a_sync_view(shop, client):
     def view():
         for name, enqueue in WAYS.items():
@@ -53,6 +55,7 @@ def test_outside_a_transaction_each_way_sends_at_once_also_from_a_sync_view(shop
     assert client.stats("raftq.tasks")["ready"] == 2 * len(WAYS)
 
 
+@pytest.mark.sweep
 def test_aenqueue_follows_a_transaction_in_the_thread_of_sync_to_async(shop):
     async def view():
         block = transaction.atomic()
@@ -66,6 +69,7 @@ def test_aenqueue_follows_a_transaction_in_the_thread_of_sync_to_async(shop):
     assert shop.run() == []
 
 
+@pytest.mark.sweep
 def test_what_the_outbox_cannot_do_raises_and_names_the_way_to_send_at_once(shop, monkeypatch):
     def refused(text):
         return pytest.raises((RuntimeError, transaction.TransactionManagementError), match=f"{text}.*outbox=False")
@@ -89,6 +93,7 @@ def test_what_the_outbox_cannot_do_raises_and_names_the_way_to_send_at_once(shop
     assert sorted(shop.run()) == ["at once", "stored"]
 
 
+@pytest.mark.sweep
 def test_one_worker_runs_both_kinds_of_tasks_and_encrypts_only_its_own(shop, client):
     @shop.worker.middleware
     async def note_queue(delivery, proceed):
@@ -114,6 +119,7 @@ def error_ids():
     return [message.id for message in checks.run_checks() if message.is_serious()]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("option", [{"namespace": "office"}, {"urls": "http://127.0.0.1:1"}])
 def test_a_backend_that_would_relay_the_rows_elsewhere_is_refused(shop, option):
     def backend(**options):
@@ -153,6 +159,7 @@ def test_a_worker_says_if_it_does_not_relay(shop, monkeypatch, caplog):
     assert "Django is not set up" in caplog.text
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("outbox", "warns"), [(None, True), (False, False)])
 @pytest.mark.usefixtures("client")
 def test_a_worker_with_only_handlers_says_that_django_is_not_set_up(monkeypatch, caplog, outbox, warns):
@@ -195,6 +202,7 @@ class Replica:
         return getattr(self._connection, name)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("share", [lambda connection: connection, Replica])
 def test_two_aliases_with_one_connection_are_one_transaction(shop, share):
     own = connections["orders"]

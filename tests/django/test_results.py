@@ -15,6 +15,7 @@ from tests.django.conftest import Run
 from tests.django.tasks import fail, measure, note, reject
 
 
+@pytest.mark.sweep
 def test_a_result_has_what_the_task_returned(run: Run) -> None:
     result = note.using(priority=7).enqueue({"a": [1, None]}, times=2)
     assert (result.status, result.attempts) == ("READY", 0)
@@ -26,6 +27,7 @@ def test_a_result_has_what_the_task_returned(run: Run) -> None:
     assert asyncio.run(note.aget_result(result.id)).return_value == {"a": [1, None]}
 
 
+@pytest.mark.sweep
 def test_no_task_ends_before_it_began(run: Run) -> None:
     """The cluster counts times in milliseconds."""
     result = note.enqueue("a")
@@ -47,6 +49,7 @@ def test_a_result_shows_a_task_that_waits_or_runs(client: Client) -> None:
     assert (again.status, again.attempts, again.errors[0].exception_class) == ("READY", 1, LookupError)
 
 
+@pytest.mark.sweep
 def test_a_failed_task_has_its_error(run: Run) -> None:
     result = fail.enqueue(2)
     run()
@@ -58,6 +61,7 @@ def test_a_failed_task_has_its_error(run: Run) -> None:
     assert "tasks.py:" in error.traceback
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("task", "status"), [(note, TaskResultStatus.SUCCESSFUL), (reject, "FAILED")])
 def test_the_result_of_a_task_from_the_outbox_keeps_its_id(run: Run, task: Task, status: str) -> None:
     with transaction.atomic():
@@ -68,6 +72,7 @@ def test_the_result_of_a_task_from_the_outbox_keeps_its_id(run: Run, task: Task,
     assert result.status == status
 
 
+@pytest.mark.sweep
 def test_a_result_has_no_arguments_that_do_not_fit(run: Run) -> None:
     result = measure.enqueue("x" * 70_000)
     run()
@@ -75,6 +80,7 @@ def test_a_result_has_no_arguments_that_do_not_fit(run: Run) -> None:
     assert (found.return_value, found.args) == (70_000, [])
 
 
+@pytest.mark.sweep
 def test_a_value_that_does_not_fit_is_an_error(run: Run) -> None:
     result = note.enqueue("x" * 70_000)
     run()
@@ -83,6 +89,7 @@ def test_a_value_that_does_not_fit_is_an_error(run: Run) -> None:
     assert "up to 64 KiB" in result.errors[0].traceback
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("wrong", ["", "x", "default:", "default:1-2-3", "default:../../stats", "no queue:1-0-1", ":"])
 def test_an_unknown_id_is_an_error(client: Client, wrong: str) -> None:
     note.enqueue("a")

@@ -55,6 +55,7 @@ WAYS = {
 STEPS = st.recursive(st.sampled_from(list(WAYS)), lambda steps: st.tuples(st.booleans(), st.lists(steps, max_size=3)))
 
 
+@pytest.mark.sweep
 @settings(max_examples=8, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(steps=st.lists(STEPS, max_size=4))
 @example(steps=[(True, [*WAYS, (False, list(WAYS))])])
@@ -79,6 +80,7 @@ def test_exactly_the_signals_that_were_not_rolled_back_are_sent_and_none_before_
     assert app.sent().keys() == kept
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_app", [True, False])
 def test_a_signal_needs_no_outbox_to_wait(app, monkeypatch, has_app):
     if not has_app:
@@ -110,6 +112,7 @@ def test_the_explicit_ways_send_at_once_and_have_an_outcome(app, client):
     assert outcomes == ["stored"] * 8
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("way", WAYS)
 def test_a_waiting_signal_gives_no_false_outcome(app, way):
     with transaction.atomic():
@@ -128,6 +131,7 @@ def test_the_value_is_copied_at_the_call(app):
     assert app.sent() == {"payment": {"paid": ["2027-01-04"]}}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -160,6 +164,7 @@ def test_a_rollback_to_a_manual_savepoint_drops_the_signal(app):
     assert list(app.sent()) == ["kept"]
 
 
+@pytest.mark.sweep
 def test_an_earlier_callback_that_raises_loses_no_signal(app):
     with suppress(ZeroDivisionError), transaction.atomic():
         transaction.on_commit(lambda: 1 / 0)
@@ -167,6 +172,7 @@ def test_an_earlier_callback_that_raises_loses_no_signal(app):
     assert list(app.sent()) == ["payment"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("way", ["handler", "awaited handler", "asyncio.run"])
 def test_in_an_outage_the_call_raises_so_that_nothing_commits(app, way):
     commits = []
@@ -214,6 +220,7 @@ def test_a_signal_that_fails_after_the_commit_raises_in_its_turn_among_the_callb
     assert callbacks == ["earlier"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("block", [nullcontext, transaction.atomic])
 def test_a_uuid_is_a_name_and_a_request_id_like_its_text(app, block):
     with block():
@@ -249,6 +256,7 @@ def test_a_test_case_sends_at_once_and_shows_the_missing_outcome_of_a_view(app):
         print(outcome == "stored")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("block", [nullcontext, transaction.atomic])
 def test_a_recorded_signal_never_reaches_the_cluster(app, block):
     with block(), Recorder():
@@ -257,6 +265,7 @@ def test_a_recorded_signal_never_reaches_the_cluster(app, block):
     assert not app.sent()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("block", [nullcontext, transaction.atomic])
 def test_a_query_dict_keeps_all_its_values_as_a_signal_and_as_the_body_of_a_handler(app, client, block):
     @app.worker.handler("forms", outbox=False)

@@ -73,6 +73,7 @@ BLOCKS = {"none": nullcontext, "committed": transaction.atomic, "rolled back": r
 STEPS = st.lists(st.tuples(st.sampled_from(list(BLOCKS)), st.sampled_from(list(TASK_WAYS))), max_size=8)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("ways", [TASK_WAYS, HANDLER_WAYS], ids=["task", "handler"])
 @settings(max_examples=3, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(steps=STEPS)
@@ -119,6 +120,7 @@ def test_other_calls_keep_their_id_and_make_no_query(ledger, client):
     assert not len(queries)
 
 
+@pytest.mark.sweep
 def test_a_call_that_the_queue_would_refuse_becomes_no_row(ledger):
     for options in {"delay_seconds": 60}, {"priority": 5}:
         with transaction.atomic(), pytest.raises(ValueError, match="strict_order"):
@@ -132,6 +134,7 @@ def test_many_calls_are_stored_all_or_none(ledger):
     assert outbox_rows() == []
 
 
+@pytest.mark.sweep
 def test_concurrent_async_calls_share_a_connection_and_keep_their_order(ledger):
     def note_connection(**_):
         opened.append(True)
@@ -148,6 +151,7 @@ def test_concurrent_async_calls_share_a_connection_and_keep_their_order(ledger):
     assert ledger.run() == texts
 
 
+@pytest.mark.sweep
 def test_a_sync_view_may_run_a_loop_under_asgi(ledger):
     def view():
         asyncio.run(ledger.post.aenqueue("ada", "inner loop"))
@@ -156,6 +160,7 @@ def test_a_sync_view_may_run_a_loop_under_asgi(ledger):
     assert ledger.run() == ["inner loop"]
 
 
+@pytest.mark.sweep
 def test_a_background_task_may_outlive_the_thread_of_its_request(ledger):
     async def view():
         return copy_context()
@@ -168,6 +173,7 @@ def test_a_background_task_may_outlive_the_thread_of_its_request(ledger):
     assert ledger.run() == ["late"]
 
 
+@pytest.mark.sweep
 def test_the_rollback_of_another_job_drops_no_call(ledger):
     def as_job(function):
         django_connections.begin_job()

@@ -39,6 +39,7 @@ def messages(client):
     return client.queue("default").peek(state="any").messages
 
 
+@pytest.mark.sweep
 def test_a_task_is_enqueued_once_if_its_outcome_was_not_recorded(relay, client):
     store()
     relay.send_waiting()
@@ -47,6 +48,7 @@ def test_a_task_is_enqueued_once_if_its_outcome_was_not_recorded(relay, client):
     assert [message.id for message in messages(client)] == [ROWS.get().message_id]
 
 
+@pytest.mark.sweep
 def test_a_task_keeps_its_priority_and_its_trace(relay, client):
     trace = f"00-{'1' * 32}-{'2' * 16}-01"
     expected = {-100: 0, -80: 0, -79: 1, 0: 4, 1: 5, 80: 8, 81: 9, 100: 9}
@@ -57,6 +59,7 @@ def test_a_task_keeps_its_priority_and_its_trace(relay, client):
     assert {message.attributes["traceparent"] for message in messages(client)} == {trace}
 
 
+@pytest.mark.sweep
 def test_a_task_of_an_old_release_is_not_sent_before_its_time(relay, client):
     due = timezone.now() + HOUR
     store("new")
@@ -71,6 +74,7 @@ def test_a_task_of_an_old_release_is_not_sent_before_its_time(relay, client):
     assert second == due + KEPT
 
 
+@pytest.mark.sweep
 def test_the_metrics_tell_pending_held_and_refused_tasks_apart(relay):
     def surveyed():
         relay.survey()
@@ -89,6 +93,7 @@ def test_the_metrics_tell_pending_held_and_refused_tasks_apart(relay):
     assert surveyed() == [pytest.approx(7200, abs=1800), 2, 1]
 
 
+@pytest.mark.sweep
 def test_only_a_task_that_is_held_for_an_hour_causes_a_warning(relay, caplog):
     long_ago = timezone.now() - 2 * HOUR
     store(enqueued_at=long_ago, expires_at=task_rows.REFUSED_EXPIRY, refusal="too large")
@@ -101,6 +106,7 @@ def test_only_a_task_that_is_held_for_an_hour_causes_a_warning(relay, caplog):
         ROWS.update(enqueued_at=long_ago)
 
 
+@pytest.mark.sweep
 def test_a_refused_task_is_named_in_the_log_and_its_result_has_the_reason(relay, caplog):
     result = store("x" * 2**21)
     relay.send_waiting()
@@ -121,6 +127,7 @@ def test_only_the_expired_rows_of_sent_tasks_are_deleted(relay):
     assert [str(row.result_id) for row in ROWS.all()] == [result.id for result in kept]
 
 
+@pytest.mark.sweep
 def test_arguments_survive_a_column_that_rewrites_json(relay, client):
     store({"b": "\0", "a": 1.0})
     assert "args" not in ROWS.get().job

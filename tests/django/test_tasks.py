@@ -62,6 +62,7 @@ def finished() -> Iterator[list[TaskResult]]:
     task_finished.disconnect(receive)
 
 
+@pytest.mark.sweep
 def test_a_task_gets_its_arguments(run: Run) -> None:
     note.enqueue({"a": [1, None]}, times=2)
     send.enqueue("ada")
@@ -69,6 +70,7 @@ def test_a_task_gets_its_arguments(run: Run) -> None:
     assert sorted(done, key=str) == ["ada", {"a": [1, None]}, {"a": [1, None]}]
 
 
+@pytest.mark.sweep
 def test_a_task_waits_for_its_time(run: Run) -> None:
     due = timezone.now() + timedelta(seconds=0.5)
     note.using(run_after=due).enqueue("later")
@@ -77,6 +79,7 @@ def test_a_task_waits_for_its_time(run: Run) -> None:
     assert timezone.now() >= due
 
 
+@pytest.mark.sweep
 def test_tasks_run_by_priority(run: Run) -> None:
     for priority in (-100, 0, 21, 100):
         note.using(priority=priority).enqueue(priority)
@@ -84,6 +87,7 @@ def test_tasks_run_by_priority(run: Run) -> None:
     assert done == [100, 21, 0, -100]
 
 
+@pytest.mark.sweep
 def test_a_worker_runs_only_the_tasks_of_its_queues(run: Run) -> None:
     note.enqueue("a note")
     send.enqueue("ada")
@@ -91,6 +95,7 @@ def test_a_worker_runs_only_the_tasks_of_its_queues(run: Run) -> None:
     assert done == ["ada"]
 
 
+@pytest.mark.sweep
 def test_a_failed_task_runs_again_and_knows_its_attempt(run: Run, finished: list[TaskResult]) -> None:
     result = fail.enqueue(1)
     run()
@@ -98,6 +103,7 @@ def test_a_failed_task_runs_again_and_knows_its_attempt(run: Run, finished: list
     assert [(found.status, found.attempts) for found in finished] == [(TaskResultStatus.SUCCESSFUL, 2)]
 
 
+@pytest.mark.sweep
 def test_a_task_that_fails_too_often_becomes_a_dead_letter(
     client: Client, run: Run, finished: list[TaskResult]
 ) -> None:
@@ -114,6 +120,7 @@ def test_a_task_that_fails_too_often_becomes_a_dead_letter(
     assert "LookupError: attempt 2" in found.errors[0].traceback
 
 
+@pytest.mark.sweep
 def test_a_task_may_have_its_own_retries(run: Run, finished: list[TaskResult]) -> None:
     fail_thrice.enqueue()
     run()
@@ -121,12 +128,14 @@ def test_a_task_may_have_its_own_retries(run: Run, finished: list[TaskResult]) -
     assert [(found.status, found.attempts) for found in finished] == [(TaskResultStatus.SUCCESSFUL, 4)]
 
 
+@pytest.mark.sweep
 def test_a_queue_gets_enough_failures_for_a_task(client: Client, run: Run) -> None:
     persist.enqueue()
     run()
     assert client.queue_settings("default")["max_failures"] > 25
 
 
+@pytest.mark.sweep
 def test_the_log_says_if_a_queue_allows_too_few_failures_for_a_task(
     client: Client, run: Run, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -138,6 +147,7 @@ def test_the_log_says_if_a_queue_allows_too_few_failures_for_a_task(
     assert line.endswith("raftq queues set default --max-failures 26")
 
 
+@pytest.mark.sweep
 def test_a_task_may_have_its_own_time_limit(client: Client, run: Run) -> None:
     released.clear()
     hang.enqueue()
@@ -149,6 +159,7 @@ def test_a_task_may_have_its_own_time_limit(client: Client, run: Run) -> None:
     assert "longer than timeout_seconds=0.2" in letter.dead_letter.reason
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("task", "options"), [(sync_with_breaker, {}), (sync, {"retries": 0, "circuit_breaker_seconds": 600})]
 )
@@ -166,6 +177,7 @@ def test_each_task_has_its_own_circuit_breaker(
     assert (len(finished), done.count("down")) == (16, 8)
 
 
+@pytest.mark.sweep
 def test_a_task_that_pauses_its_queue_uses_up_no_attempt(run: Run, finished: list[TaskResult]) -> None:
     throttled.enqueue()
     run()
@@ -184,6 +196,7 @@ def test_a_wrong_option_of_a_task_is_refused_where_it_is_written() -> None:
         task_options(retries=-1)
 
 
+@pytest.mark.sweep
 def test_one_worker_runs_the_tasks_of_several_backends_with_their_options(
     raftq_server: Server, client: Client, run: Run
 ) -> None:
@@ -227,6 +240,7 @@ def test_a_queue_of_two_backends_is_refused() -> None:
         assert list(TaskWorker("a").child_program([("default", ())]).handlers) == [("default", ())]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("task", "reason"), [(reject, "no such user"), (return_a_set, "return value is not JSON")])
 def test_a_task_that_cannot_succeed_is_not_repeated(
     run: Run, finished: list[TaskResult], task: Task, reason: str
@@ -239,6 +253,7 @@ def test_a_task_that_cannot_succeed_is_not_repeated(
     assert reason in found.errors[0].traceback
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", [f"{not_a_task.__module__}.not_a_task", "os.getpid", "nothing.here"])
 def test_only_tasks_are_called(client: Client, run: Run, name: str) -> None:
     client.queue("default").enqueue({"task": name})
@@ -248,6 +263,7 @@ def test_only_tasks_are_called(client: Client, run: Run, name: str) -> None:
     assert letter.dead_letter is not None
 
 
+@pytest.mark.sweep
 def test_old_connections_to_the_database_are_closed_after_a_task(run: Run) -> None:
     query.enqueue()
     run()

@@ -15,6 +15,7 @@ from raftq.testing import Recorder
 from tests.django import tasks
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("outer", ["default", "orders"])
 @pytest.mark.parametrize("using", ["default", "orders"])
 @pytest.mark.parametrize("options", [{}, {"replace_key": 7}])
@@ -90,6 +91,7 @@ def test_without_autocommit_a_call_before_the_first_query_is_sent_at_once_and_wa
     assert client.stats("raftq.tasks")["ready"] == 2
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("autocommit_off")
 @pytest.mark.parametrize("is_of_django", [False, True])
 def test_without_autocommit_only_a_row_that_begins_a_transaction_warns(shop, caplog, is_of_django):
@@ -103,6 +105,7 @@ def test_without_autocommit_only_a_row_that_begins_a_transaction_warns(shop, cap
     assert "has begun a transaction" in caplog.text
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_transaction", [False, True])
 def test_aenqueue_works_after_the_thread_of_its_request_has_left(shop, has_transaction):
     async def server():
@@ -161,6 +164,7 @@ def test_aenqueue_follows_a_transaction_in_the_thread_of_its_request(shop):
     assert shop.run() == []
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("place", ["test case", "open connection", "closed connection"])
 def test_a_recorder_runs_no_call_that_was_rolled_back(shop, place):
     @shop.worker.task

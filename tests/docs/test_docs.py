@@ -42,6 +42,7 @@ ANCHORS = {
 pages = pytest.mark.parametrize("page", PAGES, ids=lambda page: page.relative_to(ROOT).as_posix())
 
 
+@pytest.mark.sweep
 @pages
 def test_links_resolve(page: Path) -> None:
     for link in re.findall(r"\]\((?![a-z]+:)([^)\s]+)\)", PROSE[page]):
@@ -51,6 +52,7 @@ def test_links_resolve(page: Path) -> None:
         assert not anchor or anchor in ANCHORS[target], link
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("address", (ROOT / "tests/released/manual_links.txt").read_text(encoding="utf-8").split())
 def test_an_address_that_a_release_prints_still_exists(address: str) -> None:
     page, _, anchor = address.partition("#")
@@ -58,6 +60,7 @@ def test_an_address_that_a_release_prints_still_exists(address: str) -> None:
     assert anchor in {"", *ANCHORS[found]}
 
 
+@pytest.mark.sweep
 def test_the_pages_and_sections_that_messages_and_comments_name_exist() -> None:
     folders = [
         "api",
@@ -86,6 +89,7 @@ def test_the_index_links_to_every_page() -> None:
     assert {ROOT / "docs" / page for page in ("README.md", *linked)} == set((ROOT / "docs").rglob("*.md"))
 
 
+@pytest.mark.sweep
 @pages
 def test_paths_exist(page: Path) -> None:
     assert [path for path in CODE[page] if _PATH.fullmatch(path) and not (ROOT / path).exists()] == []
@@ -99,6 +103,7 @@ def test_make_targets_exist() -> None:
         assert set(re.findall(rf"\bmake {command}=([a-z-]+)", code)) <= set(re.findall(rf"\n{kind}\.(\S+) =", makefile))
 
 
+@pytest.mark.sweep
 def test_tests_exist() -> None:
     files = list((ROOT / "tests").rglob("test_*.py"))
     tests = {name for file in files for name in re.findall(r"def (test_\w+)", file.read_text(encoding="utf-8"))}

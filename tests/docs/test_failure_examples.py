@@ -33,6 +33,7 @@ def faulty_client(node, fault):
     return partial(raftq.Client, node.url, transport=FaultyTransport(fault), patience=patience)
 
 
+@pytest.mark.sweep
 async def test_repeating_a_long_list_after_a_lost_response_stores_each_message_once(run_example):
     faults = iter([None, "lost"])
 
@@ -59,6 +60,7 @@ async def test_a_failed_enqueue_says_whether_it_may_be_stored(run_example, monke
         assert node.replica.stale().message_count("default/complaints") == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("failure", ["refused", "500", "429"])
 async def test_a_url_that_fails_repeats_no_other_callback(run_example, failure):
     posts = Counter()
@@ -86,6 +88,7 @@ async def test_a_url_that_fails_repeats_no_other_callback(run_example, failure):
     assert [posts[f"/{number}"] for number in range(8)] == [1] * 8
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("headers", "requests"), [({}, range(1, 2)), ({"Retry-After": "1"}, range(2, 7))])
 async def test_a_request_that_can_never_pass_does_not_block_its_queue(run_example, headers, requests):
     gets = Counter()
@@ -114,6 +117,7 @@ async def test_a_request_that_can_never_pass_does_not_block_its_queue(run_exampl
     assert gets["/small"] == 1
 
 
+@pytest.mark.sweep
 async def test_the_web_app_copes_with_unknown_and_finished_jobs(run_example, monkeypatch):
     async with running() as node, client_of(node) as client:
         monkeypatch.setattr(raftq, "AsyncClient", lambda: client)

@@ -65,6 +65,7 @@ def shell(request: pytest.FixtureRequest) -> str:
     return shutil.which(request.param) or pytest.skip(f"{request.param} is not installed")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_tag", [False, True])
 @pytest.mark.parametrize("has_later_work", [False, True])
 def test_the_newest_release_is_installed(tmp_path: Path, shell: str, has_tag: bool, has_later_work: bool) -> None:
@@ -79,6 +80,7 @@ def test_the_newest_release_is_installed(tmp_path: Path, shell: str, has_tag: bo
     assert repository.installed_by(shell, FIND + INSTALL_CLONE) == "newest"
 
 
+@pytest.mark.sweep
 def test_only_the_chosen_commit_is_installed(tmp_path: Path, shell: str) -> None:
     repository = Repository(tmp_path)
     old = repository.commit("old", "")

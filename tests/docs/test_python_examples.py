@@ -164,6 +164,7 @@ def handlers_without_limit(text: str) -> list[int]:
     return [line for name, line in lacking if name in ("handler", "bulk_handler")]
 
 
+@pytest.mark.sweep
 def test_every_handler_of_an_example_has_a_limit() -> None:
     sources = [(page, text) for page, examples in EXAMPLES.items() for text in modules_of(examples).values()]
     sources += [(file, file.read_text(encoding="utf-8")) for file in ROOT.glob("examples/**/*.py")]

@@ -31,6 +31,7 @@ def test_there_is_one_runbook_for_each_alert() -> None:
     assert list(RUNBOOKS) == list(ALERTS)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("alert", ALERTS)
 def test_an_alert_links_to_a_runbook_with_severity_meaning_and_fix(alert: str) -> None:
     link = f"runbooks.md#{alert.lower()}"
@@ -39,6 +40,7 @@ def test_an_alert_links_to_a_runbook_with_severity_meaning_and_fix(alert: str) -
     assert RUNBOOKS[alert].count("\n**Fix.**") == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("alert", ALERTS)
 def test_a_runbook_describes_or_links_the_cause_that_fires_its_alert(alert: str) -> None:
     for cause in re.findall(r'type="([a-z-]+)"', ALERTS[alert]["expr"]):
@@ -89,6 +91,7 @@ def calls(page: str) -> Iterator[tuple[str, bool]]:
     yield from ((call, False) for call in re.findall(r"`raftq ([^`]+)`", (ROOT / page).read_text(encoding="utf-8")))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "page",
     [
@@ -119,6 +122,7 @@ def test_an_invalid_command_is_detected(call: str) -> None:
         parse(call, is_complete=True)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("page", PARSED)
 def test_the_shell_accepts_the_code_blocks_of_the_page(page: str) -> None:
     script = "".join(block.text for block in of(ROOT / page) if block.language == "sh")

@@ -35,6 +35,7 @@ def traps(language: str, text: str) -> Iterator[str]:
         yield from (f"{line}: {advice}" for advice, pattern in _TRAPS.items() if pattern.search(line))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.relative_to(ROOT).as_posix())
 def test_a_pasted_block_has_no_comment_and_no_unquoted_pattern(page: Path) -> None:
     assert [trap for block in of(page) for trap in traps(block.language, block.text)] == []

@@ -108,6 +108,7 @@ def attributes_of_tick(day, zone="America/New_York"):
     return {"tick_at_ms": int(tick.timestamp() * 1000)}
 
 
+@pytest.mark.sweep
 @given(first_week=st.integers(-100, 2000), zone=st.sampled_from(["America/New_York", "Pacific/Auckland", "UTC"]))
 def test_wages_are_paid_every_14_days_in_any_year_and_zone(first_week, zone):
     paid = []

@@ -71,6 +71,7 @@ async def test_the_endpoint_gets_the_body_the_secret_and_a_key(
     ]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("status", "headers", "attempts", "is_dead"),
     [

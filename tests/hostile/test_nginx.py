@@ -104,6 +104,7 @@ async def session(authority: CertificateAuthority) -> AsyncIterator[aiohttp.Clie
         yield session
 
 
+@pytest.mark.sweep
 async def test_clients_reach_the_leader_through_the_proxy(
     nodes: tuple[LocalNode, LocalNode], proxy: str, session: aiohttp.ClientSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -157,6 +158,7 @@ async def test_the_proxy_refuses_an_address_that_floods_it(proxy: str, session: 
     assert set(statuses) == {200, 503}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("method", ["GET", "POST", "PUT", "DELETE"])
 @pytest.mark.parametrize("states", ["down down up", "dies up up", "down dies up", "down down down"])
 @pytest.mark.parametrize("body", [b"", b"0123456789" * 10_000], ids=["empty", "large"])
@@ -184,6 +186,7 @@ async def test_the_proxy_fails_over_but_never_repeats_a_sent_write(authority, se
     assert set(received) <= {(method, "/v1/queues/a?b=c", body)}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("method", "path"), [("GET", "/q/jobs"), ("POST", "/q/jobs/take"), ("POST", "/v1/queues/jobs/lease")]
 )

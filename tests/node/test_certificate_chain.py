@@ -66,6 +66,7 @@ def test_the_expiry_is_that_of_the_chain(tmp_path: Path, issuer, also_sent, trus
     assert link.certificate.subject.rfc4514_string() == first
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("sent", "expected"),
     [

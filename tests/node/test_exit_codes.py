@@ -37,6 +37,7 @@ def assert_ends(node: Node, code: Exit, *words: str) -> None:
         assert word in lines[0]
 
 
+@pytest.mark.sweep
 def test_a_wrong_setting(start: Start, settings: Settings) -> None:
     assert_ends(start(settings.but(heartbeat_ms="often").flags), Exit.CONFIG, "--heartbeat-ms", "often")
 
@@ -96,6 +97,7 @@ def test_a_node_that_is_told_to_stop_while_it_starts(start: Start, settings: Set
     assert (code, json.loads(lines[-1])["event"]) == (Exit.STOPPED, "stopped")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "command",
     [
@@ -267,10 +269,12 @@ def test_a_file_size_limit_at_the_start(start: Start, settings: Settings) -> Non
     assert_ends(start(settings.flags, preexec_fn=limit), Exit.COMMIT_FAILED, settings["data"])
 
 
+@pytest.mark.sweep
 def test_an_unknown_flag(start: Start) -> None:
     assert_ends(start(["--nodeid=n1"]), Exit.USAGE, "--nodeid", "--help")
 
 
+@pytest.mark.sweep
 def test_a_library_that_is_not_installed(settings: Settings) -> None:
     """This happens if raftq is installed without [server]."""
     code = "import sys; sys.modules['lmdb'] = None; from raftq.cli.main import main; main()"
@@ -313,6 +317,7 @@ main()
     assert "exception" not in last
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("pretence", "code"),
     [

@@ -32,6 +32,7 @@ def test_a_folder_is_locked_until_released(tmp_path: Path) -> None:
     FolderLock(folder).unlock()
 
 
+@pytest.mark.sweep
 def test_the_lock_ends_with_a_killed_process(tmp_path: Path) -> None:
     with subprocess.Popen(
         [sys.executable, "-P", "-c", HOLD, tmp_path], stdin=subprocess.PIPE, stdout=subprocess.PIPE

@@ -44,6 +44,7 @@ def test_the_folder_of_another_node_is_refused_and_unchanged(environment: Enviro
     assert environment.log.named[identity.IDENTITY_KEY] == before
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("made", MADE, ids=[made.name for made in MADE])
 def test_a_refused_folder_keeps_its_old_format(tmp_path: Path, made: Path) -> None:
     """Otherwise a wrong `--data` during an upgrade would take the folder from a node with the older version."""

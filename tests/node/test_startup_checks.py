@@ -57,6 +57,7 @@ def test_warns_of_a_clock_behind_the_data(tmp_path: Path) -> None:
     assert "the clock of this machine is 2 days, " in line
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("machine", "warns"), [("restarted", True), ("", True), (identity.machine_boot_id(), False)])
 def test_warns_of_an_incomplete_record_unless_only_the_process_ended(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, machine: str, warns: bool

@@ -35,6 +35,7 @@ def samples(*relays):
     return {each.name.removeprefix("raftq_outbox_"): each.value for family in families for each in family.samples}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("status", [400, 403, 404, 413, 422])
 def test_rows_stay_pending_while_a_proxy_refuses_them(client, db, proxy, proxied, caplog, status):
     for number in range(5):
@@ -71,6 +72,7 @@ def test_a_request_that_is_too_large_for_a_proxy_is_split(client, db, proxy, pro
     assert [body[0] for body in bodies(client)] == list("01234567")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("status", [400, 406])
 def test_only_other_groups_pass_a_row_that_a_proxy_keeps_refusing(client, db, proxy, proxied, monkeypatch, status):
     for body, options in (
@@ -92,6 +94,7 @@ def test_only_other_groups_pass_a_row_that_a_proxy_keeps_refusing(client, db, pr
     assert (bodies(client), rows(db)) == (["before", "other group", "no group"], 3)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_strict", [False, True])
 def test_only_a_strict_group_waits_behind_its_refused_row(client, db, proxied, is_strict):
     client.define_queue("jobs", {"max_leased_per_group": 1, "strict_order": is_strict})
@@ -107,6 +110,7 @@ def test_only_a_strict_group_waits_behind_its_refused_row(client, db, proxied, i
     assert (client.stats("jobs")["ready"], rows(db)) == (2, 1)
 
 
+@pytest.mark.sweep
 def test_the_log_names_each_row_that_holds_a_strict_group_once(client, db, proxied, caplog):
     client.define_queue("jobs", {"strict_order": True})
     for group in "ada", "bob":
@@ -148,6 +152,7 @@ def test_a_wrong_setting_of_the_client_refuses_no_row(db, relay, monkeypatch, ca
     assert "ca_file has no certificate" in caplog.text
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("action", ["RAISE(IGNORE)", "RAISE(ABORT, 'no')"])
 def test_a_row_that_cannot_be_deleted_is_reported_is_sent_once_and_stops_no_other(client, db, relay, caplog, action):
     db.execute(
@@ -197,6 +202,7 @@ def test_rows_that_another_relay_has_deleted_meanwhile_are_no_error(db, relay, m
     assert (caplog.messages, relay._senders) == ([], {})
 
 
+@pytest.mark.sweep
 def test_the_metrics_show_the_last_poll_the_oldest_row_and_the_refused_rows(db, relay, caplog):
     outbox.enqueue(db, "jobs", "x" * (2 << 20))
     db.commit()
@@ -269,6 +275,7 @@ def test_rows_arrive_in_smaller_requests_if_large_ones_get_no_response(client, d
     assert [body[0] for body in bodies(client)] == list("01234567")
 
 
+@pytest.mark.sweep
 def test_rows_that_never_get_a_response_stop_no_other_queue(client, db, proxy, without_retries):
     for queue in "first", "invoices":
         outbox.enqueue(db, queue, "dropped")

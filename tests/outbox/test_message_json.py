@@ -92,6 +92,7 @@ def test_the_trace_of_the_program_is_kept() -> None:
     assert from_json(text, 0).attributes == trace
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("to", "body", "options", "error"),
     [

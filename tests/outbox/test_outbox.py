@@ -107,6 +107,7 @@ def test_a_message_arrives_as_if_it_had_been_sent_at_once(client: Client, db: sq
         assert len(sent) >= len(given)
 
 
+@pytest.mark.sweep
 def test_messages_are_sent_in_their_order_and_queues_take_turns(
     client: Client, db: sqlite3.Connection, relay: Relay
 ) -> None:
@@ -119,6 +120,7 @@ def test_messages_are_sent_in_their_order_and_queues_take_turns(
     assert bodies(client, "others") == [1]
 
 
+@pytest.mark.sweep
 def test_large_messages_are_sent_in_several_requests(
     client: Client, db: sqlite3.Connection, relay: Relay, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -138,6 +140,7 @@ def test_large_messages_are_sent_in_several_requests(
     assert client.queue("jobs").stats()["ready"] == 10
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("options", [{}, {"dedup_id": "a", "dedup_until": "leased"}, {"replace_key": "a"}])
 def test_a_message_is_enqueued_once_though_its_relay_was_killed(
     client: Client,
@@ -164,6 +167,7 @@ def test_a_message_is_enqueued_once_though_its_relay_was_killed(
     assert rows(db) == 0
 
 
+@pytest.mark.sweep
 def test_a_refused_message_stays_with_the_reason_and_delays_no_other(
     client: Client, db: sqlite3.Connection, relay: Relay, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -243,6 +247,7 @@ def test_a_missing_table_is_named_with_the_command_that_prints_it(
     relay._outbox.close()
 
 
+@pytest.mark.sweep
 def test_sqlalchemy_creates_the_same_table(client: Client, db: sqlite3.Connection, tmp_path: Path) -> None:
     metadata, engine = MetaData(), create_engine(f"sqlite:///{tmp_path / 'new.db'}")
     outbox.add_table(metadata)
@@ -284,6 +289,7 @@ def test_a_recorder_has_the_messages_of_the_outbox(db: sqlite3.Connection) -> No
     assert rows(db) == 1
 
 
+@pytest.mark.sweep
 def test_a_refused_message_is_not_refused_again_while_its_queue_is_full(
     raftq_server: Server, client: Client, db: sqlite3.Connection, file: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -300,6 +306,7 @@ def test_a_refused_message_is_not_refused_again_while_its_queue_is_full(
     assert len([line for line in caplog.messages if line.startswith("the cluster refuses")]) == 1
 
 
+@pytest.mark.sweep
 def test_a_worker_sends_the_rows_beside_its_work(client: Client, db: sqlite3.Connection, file: Path) -> None:
     worker, done = Worker(), []
 

@@ -77,6 +77,7 @@ def _no_thread(**_):
     return SimpleNamespace(ident=None)
 
 
+@pytest.mark.sweep
 @settings(max_examples=50)
 @given(st.lists(st.floats(0, 2), max_size=30))
 def test_a_relay_in_use_picks_up_a_row_at_its_next_probe_and_sends_a_stream_in_bulk(commits):

@@ -69,6 +69,7 @@ def take(raftq_server):
     return run
 
 
+@pytest.mark.sweep
 def test_a_relay_without_a_codec_leaves_a_row_that_needs_one_and_the_rows_behind_it(db, relay, take, caplog):
     outbox.enqueue(db, handler(), "before")
     outbox.enqueue(db, handler(codec=Reversed()), "secret")
@@ -85,6 +86,7 @@ def test_a_relay_without_a_codec_leaves_a_row_that_needs_one_and_the_rows_behind
     assert take() == [encrypted("secret"), "plain", encrypted("by name")]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("europe", ["europe", "e-codec", "e" * 128])
 def test_a_relay_leaves_the_rows_of_other_namespaces_and_sends_its_own_behind_them(db, relay, take, caplog, europe):
     america = europe[:-1] + "x"
@@ -107,6 +109,7 @@ def test_a_relay_leaves_the_rows_of_other_namespaces_and_sends_its_own_behind_th
     assert take(namespace=europe) == [encrypted("ada"), "bob"]
 
 
+@pytest.mark.sweep
 def test_each_step_of_a_chain_gets_the_codec_of_its_own_handler(db, relay, take):
     plain, secret = handler(), handler(codec=Reversed())
     outbox.enqueue(db, plain, "a", then=secret.message("b", then=plain.message("c")))

@@ -8,6 +8,7 @@ from sqlalchemy import URL
 from raftq.outbox import urls
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("url", "error"),
     [

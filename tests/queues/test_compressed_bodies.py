@@ -27,6 +27,7 @@ MESSAGES = st.builds(
 )
 
 
+@pytest.mark.sweep
 @given(st.lists(MESSAGES, min_size=1, max_size=5), st.data())
 def test_a_compressed_block_has_the_sizes_and_the_content_of_the_plain_one(messages, data):
     blob = message_format.compress_blob(pack(messages))

@@ -83,6 +83,7 @@ def test_tables_with_no_sums_or_fewer_are_read(driver: Driver, kept: int) -> Non
     assert sums(driver) == before
 
 
+@pytest.mark.sweep
 def test_sums_survive_a_restore(driver: Driver) -> None:
     driver.enqueue(b"a", b"b")
     driver.lease(1)
@@ -121,6 +122,7 @@ def test_growth_falls_to_zero_without_new_entries(driver: Driver) -> None:
     assert growth(driver, seconds=60)[0] == {}
 
 
+@pytest.mark.sweep
 def test_growth_counts_each_change_once_over_many_buckets(driver: Driver) -> None:
     for _ in range(100):
         driver.wall_ms += 1_000

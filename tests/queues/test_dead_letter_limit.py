@@ -58,6 +58,7 @@ def test_max_bytes_bounds_a_producer_whose_messages_all_fail(driver: Driver, dea
     assert refusal == Refused("full", f"its dead letters in jobs.dead have {dead.bytes} of at most {LIMIT} bytes")
 
 
+@pytest.mark.sweep
 @settings(max_examples=40)
 @given(steps=st.lists(st.integers(0, LIMIT), max_size=60), own_limit=st.none() | st.integers(1, 3 * LIMIT))
 def test_a_queue_and_its_dead_letters_stay_bounded_and_lose_nothing(steps: list[int], own_limit: int | None) -> None:
@@ -86,6 +87,7 @@ def test_the_dead_letter_queues_own_limit_wins_in_both_directions(driver: Driver
     assert fail_until_refused(driver) is None
 
 
+@pytest.mark.sweep
 def test_max_messages_and_a_shared_dead_letter_queue_hold_back_nobody(driver: Driver) -> None:
     change(driver, max_messages=1)
     change(driver, DEAD, max_messages=1)
@@ -142,6 +144,7 @@ def test_a_producers_transaction_and_publish_are_refused_as_a_whole(held_back: D
     assert held_back.info(OTHER).ready == 0
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", [c.Ack, c.Nack, c.Release, c.Reject])
 def test_a_transaction_that_settles_a_job_passes(held_back: Driver, kind: Any) -> None:
     held_back.do(enqueue(OTHER))
@@ -149,6 +152,7 @@ def test_a_transaction_that_settles_a_job_passes(held_back: Driver, kind: Any) -
     assert (reply.failures, held_back.info().ready) == ([], 1)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("target", [(QUEUE, None), (None, TOPIC)])
 def test_a_tick_passes(held_back: Driver, target: Any) -> None:
     held_back.do(c.DefineTopic(TOPIC))
@@ -160,6 +164,7 @@ def test_a_tick_passes(held_back: Driver, target: Any) -> None:
     assert held_back.info().ready == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_transaction", [False, True])
 def test_accepted_work_passes_within_the_queues_own_limit(held_back: Driver, is_transaction: bool) -> None:
     def is_stored(size: int) -> bool:
@@ -169,6 +174,7 @@ def test_accepted_work_passes_within_the_queues_own_limit(held_back: Driver, is_
     assert (is_stored(1), is_stored(LIMIT)) == (True, False)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", [c.Enqueue, c.EnqueueWithOptions])
 def test_a_producers_command_is_a_retry_of_its_accepted_variant(held_back: Driver, kind: Any) -> None:
     command = kind(QUEUE, enqueue().parts, c.RequestKey("first", 60_000))

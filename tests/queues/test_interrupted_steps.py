@@ -81,6 +81,7 @@ def test_a_surplus_turn_gives_no_higher_priority_after_the_switch(old: Driver, v
     assert consume(old) == order
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("switch", ["before", "after", "never"])
 @pytest.mark.parametrize("later", ["d", "def", "defzzg", "zzdefz"])
 def test_surplus_turns_lose_no_message_after_the_group_limit_is_removed(old: Driver, later: str, switch: str) -> None:

@@ -38,6 +38,7 @@ class Leader:
         self._applied = index
 
 
+@pytest.mark.sweep
 def test_leases_of_large_messages_wait_until_those_before_them_are_applied(driver: Driver) -> None:
     for _ in range(24):
         driver.enqueue(bytes(MB))
@@ -61,6 +62,7 @@ def test_leases_of_small_messages_share_an_entry_however_long_the_queue_is(drive
     assert len(leader.entered(1)) == 50
 
 
+@pytest.mark.sweep
 def test_leases_count_the_messages_that_those_before_them_take(driver: Driver) -> None:
     """The sixth lease gets the large ones."""
     driver.enqueue(*[b"small"] * 500)
@@ -74,6 +76,7 @@ def test_leases_count_the_messages_that_those_before_them_take(driver: Driver) -
     assert len(leader.entered(1)) == 6
 
 
+@pytest.mark.sweep
 def test_other_commands_do_not_wait_for_a_lease_of_large_messages(driver: Driver) -> None:
     for _ in range(16):
         driver.enqueue(bytes(MB))
@@ -86,6 +89,7 @@ def test_other_commands_do_not_wait_for_a_lease_of_large_messages(driver: Driver
     assert names(leader.entered(2)) == [QUEUE]
 
 
+@pytest.mark.sweep
 def test_a_new_leader_does_not_count_the_leases_of_the_last_one(driver: Driver) -> None:
     for _ in range(8):
         driver.enqueue(bytes(MB))

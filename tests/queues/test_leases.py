@@ -314,6 +314,7 @@ def test_a_repeated_nack_request_repeats_its_reply(driver: Driver) -> None:
     assert driver.info().nacked == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("skipped", [0, 3, 4, 1000])
 def test_leases_that_expect_more_messages_than_are_left_get_an_estimate_of_none(driver: Driver, skipped: int) -> None:
     for _ in range(9):

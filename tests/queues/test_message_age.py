@@ -126,6 +126,7 @@ def test_the_age_of_a_group_does_not_include_the_delay(driver: Driver) -> None:
     assert driver.machine.view().oldest_of_group(QUEUE, "g") == driver.wall_ms
 
 
+@pytest.mark.sweep
 @KINDS
 @pytest.mark.machine_version(versions.MESSAGE_AGES - 1)
 def test_messages_that_an_older_version_stored_follow_the_rule_after_the_upgrade(driver: Driver, kind: str) -> None:

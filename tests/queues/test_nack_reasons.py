@@ -88,6 +88,7 @@ def test_a_release_keeps_the_reason(driver: Driver) -> None:
     assert reasons(driver) == ["no answer"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("way", ["ack", "delete", "manage", "purge", "replace", "retention", "reject"])
 def test_a_message_that_leaves_takes_its_reason_along(driver: Driver, way: str) -> None:
     driver.do(Enqueue(QUEUE, [EnqueuePart(0, 0, blob(b"a"), replace_keys=["k"])]))

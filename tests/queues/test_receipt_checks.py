@@ -37,6 +37,7 @@ def test_the_check_depends_on_the_messages_and_their_order_but_not_on_the_ranges
     assert len({check_of_numbers(*numbers) for numbers in others}) == len(others)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", SETTLEMENTS, ids=lambda kind: kind.__name__)
 @pytest.mark.parametrize("by_number", [False, True])
 def test_a_receipt_for_other_messages_is_gone(driver: Driver, leased: Leased, kind: Any, by_number: bool) -> None:

@@ -40,6 +40,7 @@ BACKLOGS = {
 }
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("backlog", BACKLOGS)
 @pytest.mark.parametrize("other", [[delayed(OTHER, 900)], lease_expires(OTHER, 900)], ids=["delay", "lease"])
 def test_a_backlog_of_timers_delays_another_queue_by_at_most_one_step(driver, backlog, other):
@@ -70,6 +71,7 @@ def test_timers_from_before_an_upgrade_are_listed_in_steps_and_take_turns(driver
     assert steps_until_ready(driver, OTHER) == 2
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("module", "limit", "value", "steps"),
     [

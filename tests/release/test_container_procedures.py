@@ -26,6 +26,7 @@ def run(home: Path, setup: str, step: ManualBlock) -> subprocess.CompletedProces
     return subprocess.run(["bash", "-c", script], cwd=home, env=environment, capture_output=True, text=True)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("step", [ComposeStep.RESTORE, KubernetesStep.RESTORE])
 def test_a_damaged_backup_stops_no_node_and_moves_no_data(tmp_path: Path, step: ManualBlock) -> None:
     done = run(tmp_path, "backup=1.raftq; touch $backup", step)

@@ -40,6 +40,7 @@ def _take_terminal() -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # a script in the background, which may run the tests, ignores it
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("code", CODES)
 def test_a_container_stays_down_when_only_a_person_can_fix_the_fault(tmp_path: Path, code: Exit) -> None:
     with started(tmp_path, f"exit {int(code)}", STAY_DOWN="true") as entrypoint:
@@ -72,6 +73,7 @@ def test_a_signal_reaches_the_node_and_its_exit_code_comes_back(tmp_path: Path) 
     assert entrypoint.returncode == 7
 
 
+@pytest.mark.sweep
 def test_ctrl_c_on_a_terminal_waits_for_the_end_of_the_node(tmp_path: Path) -> None:
     """The trace of the entrypoint shows when it waits, and waits again."""
     keys, terminal = pty.openpty()

@@ -57,6 +57,7 @@ def test_the_settings_file_supplies_what_the_environment_lacks(tmp_path: Path) -
     assert endpoint(tmp_path, "raftq node", environ=f"{IMAGE} RAFTQ_CONFIG={file}") == ("::", 7701, True)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("encoding", "newline"), [("utf-8", "\r"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n")])
 def test_the_images_interpreter_reads_each_settings_file_that_a_node_reads(
     tmp_path: Path, encoding: str, newline: str

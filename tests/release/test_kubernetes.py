@@ -180,6 +180,7 @@ def test_the_settings_of_the_cluster_name_what_the_manifest_has(objects):
     assert f"{image['newName']}:{image['newTag']} " in START
 
 
+@pytest.mark.sweep
 def test_the_shipped_manifests_encrypt_all_traffic_with_files_that_the_steps_create(container, tmp_path):
     settings = yaml.safe_load((FOLDER / "kustomization.yaml").read_text())
     assert {"path": "https.yaml"} in settings["patches"]
@@ -205,6 +206,7 @@ def test_the_example_programs_use_https_and_mount_the_ca(file):
     assert f"create configmap {volume['configMap']['name']} --from-file=ca.crt" in START
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("runs_with_tls", "gets_tls", "advice"),
     [(False, False, ""), (True, True, ""), (False, True, "set `patches: []`"), (True, False, "add https.yaml")],
@@ -226,6 +228,7 @@ def test_an_upgrade_stops_before_it_turns_tls_on_or_off(tmp_path, runs_with_tls,
     assert ("apply" in ended.stdout) == (ended.returncode == 0) == (not advice)
 
 
+@pytest.mark.sweep
 def test_prometheus_finds_the_nodes_and_the_alerts_their_jobs(tmp_path):
     monitor = yaml.safe_load((FOLDER / "monitoring.yaml").read_text())["spec"]
     services = [one for one in yaml.safe_load_all((FOLDER / "raftq.yaml").read_text()) if one["kind"] == "Service"]

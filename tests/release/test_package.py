@@ -12,6 +12,7 @@ from raftq import __version__
 from tests.release.lock import ROOT
 
 
+@pytest.mark.sweep
 def test_no_message_advises_installing_raftq_by_its_name() -> None:
     """Until raftq is published, anyone can register that name on a package index."""
     package = ROOT / "src/raftq"

@@ -36,6 +36,7 @@ def test_each_alert_fires_exactly_when_it_should() -> None:
     promtool("test", "rules", ALERTS_TEST)
 
 
+@pytest.mark.sweep
 def test_the_example_for_a_silent_queue_fires_only_during_office_hours(tmp_path: Path) -> None:
     labels = {"job": "raftq-queues", "queue": "orders", "severity": "warning"}
     summary = "The queue orders has had no new message for 30 minutes."
@@ -98,6 +99,7 @@ def test_each_cause_at_the_level_stuck_fires_an_alert(tmp_path: Path) -> None:
     run_tests(tmp_path, [*tests, firing("nothing is stuck", {}, any_alert, [])])
 
 
+@pytest.mark.sweep
 def test_a_silent_node_fires_one_alert_for_its_kind_of_failure(tmp_path: Path) -> None:
     silent, down = 'raftq_causes{type="silent-node",level="stuck"}', 'up{instance="n3"}'
     cases = {

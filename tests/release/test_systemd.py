@@ -25,6 +25,7 @@ def unit():
     return parser
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("folder", ["venv", "my 100% venv"])
 def test_systemd_accepts_the_units(tmp_path, folder):
     if shutil.which("systemd-analyze") is None:

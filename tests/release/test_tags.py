@@ -39,6 +39,7 @@ def first(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
     return old
 
 
+@pytest.mark.sweep
 def test_each_release_is_tagged_once_and_the_newest_may_be_published(first: str) -> None:
     create_tags()
     create_tags()
@@ -46,6 +47,7 @@ def test_each_release_is_tagged_once_and_the_newest_may_be_published(first: str)
     check("v1.1.0")
 
 
+@pytest.mark.sweep
 def test_an_undated_version_is_neither_tagged_nor_published_nor_recorded() -> None:
     commit("1.1.0", CHANGELOG.read_text().replace("Released on 2027-02-01", "Not released yet"))
     create_tags()
@@ -57,6 +59,7 @@ def test_an_undated_version_is_neither_tagged_nor_published_nor_recorded() -> No
             command()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("file", [VERSION_FILE, Path("src/raftq/untracked.py")], ids=str)
 def test_a_dirty_tree_is_refused(file: Path) -> None:
     create_tags()
@@ -66,6 +69,7 @@ def test_a_dirty_tree_is_refused(file: Path) -> None:
             command()
 
 
+@pytest.mark.sweep
 def test_a_commit_after_the_tag_is_refused_and_no_tag_changes() -> None:
     git("tag", "v1.1.0")
     commit("1.1.0", CHANGELOG.read_text())
@@ -76,12 +80,14 @@ def test_a_commit_after_the_tag_is_refused_and_no_tag_changes() -> None:
     assert git("show-ref") == before
 
 
+@pytest.mark.sweep
 def test_a_tag_of_another_version_is_refused() -> None:
     create_tags()
     with pytest.raises(SystemExit, match="v2 is wrong"):
         check("v2")
 
 
+@pytest.mark.sweep
 def test_a_wrong_commit_in_the_changelog_gets_no_tag(first: str) -> None:
     for name, error in (first, "has the version"), ("0123abcd", "lacks the commit"):
         commit("1.1.0", f"## 0.9.0\n\nReleased on 2027-01-01, as commit {name}.\n")
@@ -90,6 +96,7 @@ def test_a_wrong_commit_in_the_changelog_gets_no_tag(first: str) -> None:
     assert git("tag") == ""
 
 
+@pytest.mark.sweep
 def test_make_publish_stops_without_a_tag() -> None:
     command = ["make", "-f", ROOT / "Makefile", "publish", "URL=https://example.com/raftq", f"PYTHON={sys.executable}"]
     done = subprocess.run(command, env=os.environ | {"PYTHONPATH": str(ROOT)}, capture_output=True, text=True)
@@ -97,6 +104,7 @@ def test_make_publish_stops_without_a_tag() -> None:
     assert "the tag v1.1.0 does not exist" in done.stderr
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("next_version", ["", "v1.2.0", "1.1.0", "0.14.0"])
 def test_the_next_version_must_be_higher(next_version: str) -> None:
     with pytest.raises(SystemExit, match="NEXT="):

@@ -3,6 +3,8 @@
 import re
 from pathlib import Path
 
+import pytest
+
 import raftq
 from raftq.queues import versions
 from tests.released import machine_rules
@@ -44,6 +46,7 @@ def test_the_floor_is_the_machine_version_of_the_previous_release() -> None:
     assert versions.VERSION_MIN == NEWEST_RELEASED
 
 
+@pytest.mark.sweep
 def test_every_rule_of_the_next_release_is_used() -> None:
     """A released rule that only the API has asked for stays in the table, as a record of its version."""
     used = {name for text in sources().values() for name in re.findall(r"\bversions\.([A-Z_]+)", text)}
@@ -51,6 +54,7 @@ def test_every_rule_of_the_next_release_is_used() -> None:
     assert new - used == set()
 
 
+@pytest.mark.sweep
 def test_no_machine_version_is_written_outside_the_table() -> None:
     """Version 1 has no rules: everything that names no version belongs to it."""
     number = r"(?:[2-9]|[1-9]\d)\b"

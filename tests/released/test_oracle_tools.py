@@ -32,6 +32,7 @@ def pins(listed):
     return intended
 
 
+@pytest.mark.sweep
 @given(changed=differences, listed=differences)
 def test_the_comparison_passes_only_if_the_list_pins_exactly_the_new_observations(changed, listed):
     texts = complaints(side({}), side(changed), pins(listed), is_whole=True)
@@ -39,6 +40,7 @@ def test_the_comparison_passes_only_if_the_list_pins_exactly_the_new_observation
     assert {text.split()[1] for text in texts} == {program for (program, _), _ in changed.items() ^ listed.items()}
 
 
+@pytest.mark.sweep
 @given(value=st.text(), padding=st.sampled_from(["", "x" * 1000]))
 def test_the_printed_lines_pin_a_difference_to_its_last_character(value, padding, tmp_path_factory):
     def arriving(text):

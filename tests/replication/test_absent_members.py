@@ -75,6 +75,7 @@ def test_a_new_leader_keeps_the_whole_log_for_a_limited_time_and_only_once() -> 
     assert leader.pinned() == []
 
 
+@pytest.mark.sweep
 async def test_a_member_catches_up_from_the_log_after_a_change_of_leader(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

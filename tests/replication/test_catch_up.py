@@ -72,6 +72,7 @@ def test_the_leader_measures_the_size_of_what_a_follower_lacks(network):
     assert (lags[current], lags[late].entries, lags[late].missing_bytes // MIB) == ((0, 0), 3, 3)
 
 
+@pytest.mark.sweep
 async def test_all_nodes_catch_up_after_all_were_stopped(tmp_path):
     async with replicas(tmp_path) as cluster:
         await cluster.leader()

@@ -86,6 +86,7 @@ def test_a_failed_transfer_is_repeated_but_never_to_an_unfit_node_or_without_a_f
     assert cluster.run(600, 0, 0, 0) == [], "old samples expire"
 
 
+@pytest.mark.sweep
 async def test_a_leader_whose_disk_is_slow_during_a_copy_keeps_leading(tmp_path, monkeypatch):
     async with replicas(tmp_path) as cluster:
         leader, attempts = await cluster.leader(), []

@@ -129,6 +129,7 @@ def test_the_log_is_kept_short_while_a_disk_is_almost_full() -> None:
     assert Scene(free=100).disks.log_bytes_max() == 32 * MIB
 
 
+@pytest.mark.sweep
 async def test_an_idle_node_gives_back_free_pages_when_its_disk_gets_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

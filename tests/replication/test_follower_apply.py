@@ -6,6 +6,7 @@ from tests.replication.replicas import QUEUE, enqueue, replicas
 from tests.support.waiting import until
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_polls", [False, True])
 async def test_a_follower_applies_during_a_log_write_only_for_a_waiting_client(tmp_path, has_polls):
     async with replicas(tmp_path, size=2) as cluster:
@@ -39,6 +40,7 @@ async def test_deferred_entries_are_applied_for_a_read_and_without_further_write
         await until(lambda: follower.stale().ready(QUEUE) == count)
 
 
+@pytest.mark.sweep
 async def test_a_follower_that_never_stops_writing_applies_once_a_tick(tmp_path):
     async with replicas(tmp_path, size=2) as cluster:
         leader, follower = await cluster.leader(), cluster.running["n2"]

@@ -46,6 +46,7 @@ def test_a_lease_passes_the_backlog_of_a_producer_within_a_full_entry() -> None:
     assert first.index("lease") < len(first) / 4
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(20))
 def test_each_command_enters_once_with_its_own_waiter_and_in_the_order_of_its_client(seed) -> None:
     rand = random.Random(seed)

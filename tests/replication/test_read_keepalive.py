@@ -38,6 +38,7 @@ async def slow_reader(folder, role):
         yield node._raft, read
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("role", "kind"), [("leader", "ping"), ("follower", "echo")])
 async def test_a_node_sends_keepalives_during_slow_reads_and_keeps_its_leader(tmp_path, role, kind):
     async with slow_reader(tmp_path, role) as (raft, read):

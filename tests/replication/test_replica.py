@@ -33,6 +33,7 @@ from tests.replication.replicas import QUEUE, Replicas, drain, enqueue, lease, r
 from tests.support.waiting import until
 
 
+@pytest.mark.sweep
 async def test_what_is_enqueued_is_leased_acked_and_equal_on_all_nodes(tmp_path: Path) -> None:
     async with replicas(tmp_path) as cluster:
         leader = await cluster.leader()
@@ -57,6 +58,7 @@ async def test_a_new_leader_is_ready_when_it_has_the_newest_rules(tmp_path: Path
         await cluster.kill("n1")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("size", "reader"), [(1, "n1"), (3, "n1"), (3, "n2")])
 async def test_the_first_read_of_a_new_cluster_sees_the_newest_rules(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int, reader: str
@@ -105,6 +107,7 @@ async def test_a_read_sees_what_was_acknowledged_before_it(tmp_path: Path) -> No
             assert view.ready(QUEUE) == number + 1
 
 
+@pytest.mark.sweep
 async def test_nothing_acknowledged_is_lost_when_the_leader_dies(tmp_path: Path) -> None:
     async with replicas(tmp_path) as cluster:
         acknowledged: list[bytes] = []
@@ -121,6 +124,7 @@ async def test_nothing_acknowledged_is_lost_when_the_leader_dies(tmp_path: Path)
         assert await drain(await cluster.leader()) == acknowledged
 
 
+@pytest.mark.sweep
 async def test_nothing_acknowledged_is_lost_when_all_die_at_once(tmp_path: Path) -> None:
     async with replicas(tmp_path) as cluster:
         leader = await cluster.leader()
@@ -136,6 +140,7 @@ async def test_nothing_acknowledged_is_lost_when_all_die_at_once(tmp_path: Path)
         assert len(set(digests.values())) == 1
 
 
+@pytest.mark.sweep
 async def test_without_a_majority_the_outcome_is_unknown_and_then_refused(tmp_path: Path) -> None:
     async with replicas(tmp_path) as cluster:
         leader = await cluster.leader()
@@ -152,6 +157,7 @@ async def test_without_a_majority_the_outcome_is_unknown_and_then_refused(tmp_pa
         assert not leader.status().ready
 
 
+@pytest.mark.sweep
 async def test_transfer_moves_leadership_and_loses_nothing(tmp_path: Path) -> None:
     async with replicas(tmp_path) as cluster:
         leader = await cluster.leader()
@@ -164,6 +170,7 @@ async def test_transfer_moves_leadership_and_loses_nothing(tmp_path: Path) -> No
         assert len(await drain(await cluster.leader())) >= len(done)
 
 
+@pytest.mark.sweep
 async def test_a_stopping_node_answers_what_is_in_flight_and_hands_over(tmp_path: Path) -> None:
     async with replicas(tmp_path) as cluster:
         leader = await cluster.leader()
@@ -176,6 +183,7 @@ async def test_a_stopping_node_answers_what_is_in_flight_and_hands_over(tmp_path
         assert len(await drain(await cluster.leader())) == 10
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("size", [1, 3])
 async def test_a_clean_stop_keeps_the_time_that_a_quiet_leader_has_led(tmp_path: Path, monkeypatch, size: int) -> None:
     monkeypatch.setattr(clock_entries, "INTERVAL_MS", 1 << 40)
@@ -305,6 +313,7 @@ async def test_an_entry_of_an_unknown_kind_ends_the_node_at_each_start(tmp_path:
         assert again._applier.machine.view().queue(QUEUE) is None
 
 
+@pytest.mark.sweep
 async def test_a_log_that_was_cut_is_not_needed_after_a_restart(tmp_path: Path) -> None:
     """An entry is deleted only when its effect on the tables is on disk."""
     async with replicas(tmp_path, size=1) as cluster:
@@ -318,6 +327,7 @@ async def test_a_log_that_was_cut_is_not_needed_after_a_restart(tmp_path: Path) 
         assert await drain(await cluster.leader()) == bodies
 
 
+@pytest.mark.sweep
 async def test_a_node_short_of_disk_refuses_enqueues_and_allows_leases(tmp_path: Path) -> None:
     async with replicas(tmp_path) as cluster:
         leader = await cluster.leader()
@@ -348,6 +358,7 @@ async def test_the_number_of_waiting_commands_is_limited(tmp_path: Path) -> None
         await leader.propose(enqueue(b"1"))
 
 
+@pytest.mark.sweep
 async def test_small_commands_share_an_entry_and_expensive_ones_do_not(tmp_path: Path) -> None:
     """All are proposed in one pass of the event loop."""
 
@@ -396,6 +407,7 @@ async def test_the_log_is_cut_only_below_what_all_nodes_have(tmp_path: Path) -> 
         assert len(set(digests.values())) == 1
 
 
+@pytest.mark.sweep
 async def test_a_leader_with_a_wrong_clock_hands_over(tmp_path: Path) -> None:
     wrong = {"by": 0.0}
     async with replicas(tmp_path, wall=lambda name: wall_time() + (wrong["by"] if name == "n1" else 0.0)) as cluster:
@@ -507,6 +519,7 @@ async def test_a_leader_keeps_leading_through_a_commit_of_one_second(tmp_path: P
         assert (leader.status().role, leader.status().term) == ("leader", term)
 
 
+@pytest.mark.sweep
 async def test_a_leader_hands_over_to_nodes_that_are_faster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """No follower campaigns by itself in this test."""
     monkeypatch.setattr(slow_disk_detector, "_MEMORY_SECONDS", 0.0)
@@ -533,6 +546,7 @@ async def test_a_leader_hands_over_to_nodes_that_are_faster(tmp_path: Path, monk
         assert await drain(other) == [b"1", b"2", b"3"]
 
 
+@pytest.mark.sweep
 async def test_a_leader_keeps_leading_while_all_disks_are_slow(tmp_path: Path) -> None:
     clocks: dict[str, float] = {}
     async with replicas(tmp_path, monotonic=lambda name: steady() + clocks.get(name, 0.0)) as cluster:
@@ -578,6 +592,7 @@ async def test_clients_are_answered_while_a_commit_hangs(tmp_path: Path) -> None
         assert len(await drain(await cluster.leader())) in (1, 2)
 
 
+@pytest.mark.sweep
 async def test_leases_expire_after_a_slow_commit_without_an_entry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -666,6 +681,7 @@ async def test_clients_are_answered_when_an_entry_cannot_be_added_to_the_log(
         assert "n1" in cluster.fatal
 
 
+@pytest.mark.sweep
 async def test_a_transfer_to_a_disconnected_node_is_refused_at_once(tmp_path: Path) -> None:
     async with replicas(tmp_path) as cluster:
         leader = await cluster.leader()
@@ -724,6 +740,7 @@ async def test_a_read_uses_the_round_of_an_entry_in_the_same_cycle(tmp_path: Pat
         await asyncio.gather(read, written)
 
 
+@pytest.mark.sweep
 async def test_the_acknowledged_index_of_a_node_is_known_after_a_restart(tmp_path: Path) -> None:
     """Without it, an old copy of that node's folder would be admitted."""
     async with replicas(tmp_path) as cluster:
@@ -765,6 +782,7 @@ async def test_close_waits_for_a_running_digest(tmp_path: Path, monkeypatch: pyt
         await asked
 
 
+@pytest.mark.sweep
 async def test_the_acknowledged_index_is_known_before_the_client_is_answered(tmp_path: Path) -> None:
     """Otherwise an old copy of the folder, without just that entry, would be admitted until the next heartbeat."""
     async with replicas(tmp_path) as cluster:

@@ -3,6 +3,8 @@
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from raftq.replication.stage_metrics import BOUNDS, Histogram
 from tests.replication.replicas import enqueue, replicas, steady
 from tests.support.waiting import until
@@ -43,6 +45,7 @@ async def test_each_stage_is_measured_once_per_entry(tmp_path: Path) -> None:
         assert all(sum(lag.counts) and lag.sum > 0 for lag in leader.stages.peer_lags.values())
 
 
+@pytest.mark.sweep
 async def test_idle_nodes_agree_about_the_time(tmp_path: Path) -> None:
     """Their clocks differ by less than what keeps a node from leading."""
     off = {"n1": 0.0, "n2": 0.4, "n3": -0.4}

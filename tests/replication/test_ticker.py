@@ -61,6 +61,7 @@ def ticks(node):
     return sum(node.replica.stages.lag.counts)
 
 
+@pytest.mark.sweep
 def test_an_idle_node_ticks_once_per_heartbeat(cluster):
     before = [ticks(node) for node in cluster.nodes]
     first_round = cluster.leader.replica._raft.round
@@ -72,6 +73,7 @@ def test_an_idle_node_ticks_once_per_heartbeat(cluster):
     assert cluster.leader.replica._raft.round - first_round >= 90
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("delay_ms", range(200, 240, 7))
 def test_an_idle_leader_ends_a_delay_on_time_between_two_heartbeats(cluster, delay_ms):
     leader = cluster.leader
@@ -110,6 +112,7 @@ def test_a_deadline_that_passes_during_a_log_write_causes_no_busy_loop(cluster):
     assert 15 <= ticks(leader) - before <= 0.25 / TICK + 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("offset_seconds", [0.0, 0.07, 0.14, 0.21])
 def test_an_idle_leader_finds_a_silent_follower_within_a_quarter_of_a_second_after_the_limit(cluster, offset_seconds):
     failure_detector = cluster.leader.replica._members.failure_detector
@@ -124,6 +127,7 @@ def test_an_idle_leader_finds_a_silent_follower_within_a_quarter_of_a_second_aft
     assert not failure_detector.reachable(follower.id)
 
 
+@pytest.mark.sweep
 def test_a_stall_inside_a_tick_counts_as_lag_of_the_event_loop(cluster, monkeypatch):
     leader = cluster.leader
     check_health = leader.replica._maintenance._check_health
@@ -141,6 +145,7 @@ def test_a_stall_inside_a_tick_counts_as_lag_of_the_event_loop(cluster, monkeypa
     assert leader.replica.stages.lag.sum - before >= 0.2 - 2 * HEARTBEAT
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("cluster", [0.005, HEARTBEAT], indirect=True)
 def test_a_leader_whose_disk_hangs_steps_down_with_any_heartbeat(cluster):
     leader = cluster.leader

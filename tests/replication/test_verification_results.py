@@ -5,6 +5,7 @@ import pytest
 from raftq.replication.verification_results import Report, Verification, outcome_of
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("reported", "voters", "expected"),
     [

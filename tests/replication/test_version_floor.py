@@ -49,6 +49,7 @@ async def at_version_1(cluster: Replicas) -> tuple[str, str]:
     return leader.config.node_id, follower
 
 
+@pytest.mark.sweep
 async def test_a_leader_raises_the_version_to_the_floor_without_an_absent_member(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -89,6 +90,7 @@ async def test_a_new_cluster_has_the_newest_rules_from_its_first_command_without
         assert node.status().upgrade_waits_for == []
 
 
+@pytest.mark.sweep
 async def test_a_new_cluster_keeps_the_rules_of_a_founder_of_the_previous_release(tmp_path: Path) -> None:
     async with started(tmp_path, n1=THIS, n2=PREVIOUS) as cluster:
         cluster.running["n2"]._raft._start_prevote = lambda: None
@@ -99,6 +101,7 @@ async def test_a_new_cluster_keeps_the_rules_of_a_founder_of_the_previous_releas
         await until(lambda: leader.status().upgrade_waits_for == ["n2", "n3"])
 
 
+@pytest.mark.sweep
 async def test_a_follower_does_not_serve_under_a_leader_that_keeps_an_old_version(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -115,6 +118,7 @@ async def test_a_follower_does_not_serve_under_a_leader_that_keeps_an_old_versio
             upgraded.propose(enqueue(b"new"))
 
 
+@pytest.mark.sweep
 async def test_a_follower_takes_over_from_a_leader_that_keeps_an_old_version(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -130,6 +134,7 @@ async def test_a_follower_takes_over_from_a_leader_that_keeps_an_old_version(
         assert len((await upgraded.propose(lease())).details) == 1
 
 
+@pytest.mark.sweep
 async def test_a_follower_serves_under_a_leader_of_the_previous_release_at_its_version(tmp_path: Path) -> None:
     async with started(tmp_path, n1=PREVIOUS, n2=PREVIOUS, n3=PREVIOUS) as cluster:
         await cluster.elect("n1")
@@ -144,6 +149,7 @@ async def test_a_follower_serves_under_a_leader_of_the_previous_release_at_its_v
         assert upgraded.stale().version == FLOOR
 
 
+@pytest.mark.sweep
 async def test_a_peer_that_is_too_old_is_refused_and_both_sides_log_why(tmp_path: Path) -> None:
     reason = "node n2 runs raftq 0.1.0, which is too old to run beside this"
     with capture_logs() as lines:
@@ -162,6 +168,7 @@ async def test_a_peer_that_is_too_old_is_refused_and_both_sides_log_why(tmp_path
             await (await cluster.leader()).propose(enqueue(b"new"))
 
 
+@pytest.mark.sweep
 async def test_empty_nodes_start_no_second_cluster_beside_a_refused_peer_with_data(tmp_path: Path) -> None:
     async with started(tmp_path / "old", n1=TOO_OLD, n2=TOO_OLD) as cluster:
         await (await cluster.leader()).propose(enqueue(b"old"))

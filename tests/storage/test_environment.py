@@ -109,6 +109,7 @@ def test_a_second_open_is_refused_in_this_process(environment: Environment) -> N
         Environment(environment.folder)
 
 
+@pytest.mark.sweep
 def test_a_second_open_is_refused_in_another_process(environment: Environment) -> None:
     child = in_a_child(
         """
@@ -175,6 +176,7 @@ def test_the_command_that_creates_a_missing_folder_is_named(tmp_path: Path) -> N
     )
 
 
+@pytest.mark.sweep
 def test_a_limit_of_address_space_is_named(tmp_path: Path) -> None:
     child = in_a_child(
         """
@@ -190,6 +192,7 @@ def test_a_limit_of_address_space_is_named(tmp_path: Path) -> None:
     assert "ulimit -v" in child.stderr.splitlines()[-1]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("bits", [39, 33])
 def test_tables_and_a_snapshot_fit_a_small_address_space_and_the_map_limits_the_free_disk(
     tmp_path: Path, bits: int
@@ -243,6 +246,7 @@ def test_a_damaged_record_is_named(folder: Path) -> None:
     environment.close()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("bit", range(7))
 def test_the_environment_check_finds_a_damaged_key(folder: Path, bit: int) -> None:
     """An ordinary lookup may miss the damage: the record seems not to exist."""

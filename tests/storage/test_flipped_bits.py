@@ -62,6 +62,7 @@ READS: list[Callable[[TablesReader, bytes], bool]] = [
 ]
 
 
+@pytest.mark.sweep
 def test_no_flipped_bit_of_a_key_hides_a_record(folder: Path) -> None:
     draw, reported = random.Random(1), 0
     for key in KEYS:

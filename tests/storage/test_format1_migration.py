@@ -76,6 +76,7 @@ def test_a_second_start_changes_nothing(folder: Path) -> None:
     assert content(folder) == content(folder)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("when", ["before", "after"])
 @pytest.mark.parametrize("step", STEPS)
 def test_a_crash_at_any_step_loses_nothing(folder: Path, tmp_path: Path, step: str, when: str) -> None:

@@ -86,6 +86,7 @@ def note_fields(value: Any, given: dict[str, bool]) -> None:
             note_fields(each, given)
 
 
+@pytest.mark.sweep
 def test_released_data_is_read_as_it_was_written(old: Old) -> None:
     assert verify(old.environment)
     assert digest.digest(old.environment) == (old.expected["index"], old.expected["digest"])
@@ -98,6 +99,7 @@ def test_released_data_is_read_as_it_was_written(old: Old) -> None:
     overlay.close()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("made", LOGS, ids=[made.relative_to(FORMATS).as_posix() for made in LOGS])
 def test_a_released_log_gives_the_same_tables(made: Path, tmp_path: Path) -> None:
     """During an upgrade, nodes with the new and the old code must have equal tables."""
@@ -112,6 +114,7 @@ def test_a_released_log_gives_the_same_tables(made: Path, tmp_path: Path) -> Non
     assert dict(tables.scan(b"", b"\xff")) == dict(kept.scan(b"", b"\xff"))
 
 
+@pytest.mark.sweep
 def test_a_released_backup_is_loaded(old: Old, tmp_path: Path) -> None:
     head = snapshot.load(old.backup, tmp_path / "loaded")
     assert (head.index, head.digest) == (old.expected["index"], old.expected["digest"])

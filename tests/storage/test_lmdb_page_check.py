@@ -45,6 +45,7 @@ def write_until_short(folder: Path, value_bytes: int, count: int) -> int:
     return missing
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("value_bytes", "count"), [(300, 800), (1_000, 500), (300, 3_000)])
 def test_a_file_whose_last_pages_were_never_written_is_opened(tmp_path: Path, value_bytes: int, count: int) -> None:
     write_until_short(tmp_path, value_bytes, count)
@@ -55,6 +56,7 @@ def test_a_file_whose_last_pages_were_never_written_is_opened(tmp_path: Path, va
     environment.close()
 
 
+@pytest.mark.sweep
 def test_a_truncated_file_is_read_completely_or_refused(tmp_path: Path) -> None:
     """Runs in a process of its own, which an undetected missing page would end with SIGBUS."""
     whole = tmp_path / "whole"

@@ -21,6 +21,7 @@ def back_up(folder: Path, value_bytes: int) -> Path:
     return folder / "backup"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("value_bytes", "share"), [(300, 0.8), (1400, 0.6), (2100, 0.95), (7000, 0.95), (10**6, 0.95)])
 def test_the_estimate_is_a_lower_bound_of_the_loaded_tables(tmp_path: Path, value_bytes: int, share: float) -> None:
     backup = back_up(tmp_path, value_bytes)

@@ -29,6 +29,7 @@ def parts(database: Database) -> int:
         return int(txn.stat(database.old_log)["entries"])
 
 
+@pytest.mark.sweep
 def test_values_of_all_sizes_are_read_as_written(database: Database) -> None:
     """Keys may begin with other keys, and have up to 511 bytes."""
     random, expected = Random(1), dict[bytes, bytes]()

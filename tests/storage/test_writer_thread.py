@@ -112,6 +112,7 @@ def test_a_closed_writer_refuses(writer: Writer[Checkpoint]) -> None:
         writer.submit(Checkpoint(), lambda _: None)
 
 
+@pytest.mark.sweep
 def test_pages_are_used_again(environment: Environment) -> None:
     """A reader that is renewed after each checkpoint keeps no old pages, so the file stops growing."""
     reader = environment.tables_reader()

@@ -21,6 +21,7 @@ def record(folder, name, files):
         return recordings.pack(Path(source), folder, name)
 
 
+@pytest.mark.sweep
 @settings(max_examples=10)
 @given(first=contents, second=contents)
 def test_the_unpacked_files_are_those_of_the_present_archive(first, second):

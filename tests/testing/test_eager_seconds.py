@@ -34,6 +34,7 @@ def post(account: str, number: int):
     done.append((account, number))
 
 
+@pytest.mark.sweep
 @settings(max_examples=15)
 @given(seconds=st.sampled_from([0, 30, 60, None]), delays=st.lists(st.integers(0, 120), max_size=6))
 def test_an_enqueue_runs_exactly_the_jobs_of_the_next_seconds_in_the_order_of_their_times(seconds, delays):

@@ -68,6 +68,7 @@ def simulation_calls(use, count):
     return calls
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("use", [run_at_once, read_and_cancel_each, look_up_each, different_delays])
 def test_four_times_the_jobs_take_four_times_the_work(use):
     assert simulation_calls(use, 40) <= 4.2 * simulation_calls(use, 10)
@@ -152,6 +153,7 @@ def history(steps):
         return runs, recorder._jobs.now_seconds, [each.state for each in client.jobs("jobs", ids)]
 
 
+@pytest.mark.sweep
 @settings(max_examples=30)
 @given(st.lists(STEPS, min_size=5, max_size=14))
 @example([("wait", 0, 900), ("job", ("signal", 0, 0), 5), ("enqueue", 0, 10)])

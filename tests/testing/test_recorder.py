@@ -379,6 +379,7 @@ def test_a_job_ends_in_the_implicit_dead_letter_queue_after_its_retries(recorder
     assert (failures, [message.body for message in recorder.enqueued("calls.dead")]) == ([0, 1], [7])
 
 
+@pytest.mark.sweep
 def test_a_job_without_any_limit_is_retried_forever(recorder: Recorder) -> None:
     worker, failures = Worker(NOWHERE), list[int]()
 

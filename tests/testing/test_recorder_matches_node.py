@@ -166,6 +166,7 @@ async def compare(seed: int) -> None:
     assert dict(recorded.seen) == dict(real.seen)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(5, 60))])
 def test_the_recorder_agrees_with_a_node(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(guard, "_can_start_processes", lambda: False)

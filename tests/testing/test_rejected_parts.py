@@ -34,6 +34,7 @@ def prices(client, dead="cancel"):
     )
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("dead", "price", "error", "expected"),
     [
@@ -53,6 +54,7 @@ def test_a_retry_and_a_batch_that_waits_cancel_nothing(dead, price, error, expec
         assert (done, batch.wait(0).is_cancelled) == (expected, False)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_step", [False, True])
 def test_work_raises_the_rejection_that_cancels_the_batch(is_step):
     with Recorder() as recorder, Client() as client:

@@ -67,6 +67,7 @@ async def assert_freed(client, mode):
     assert job.result == 0
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_middleware", [False, True])
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_failed_job_frees_its_memory(client, start, mode, has_middleware):
@@ -80,6 +81,7 @@ async def test_a_failed_job_frees_its_memory(client, start, mode, has_middleware
             await assert_freed(client, mode)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_list_that_is_split_frees_the_memory_of_each_failed_call(client, start, mode):
     await client.define_queue("jobs", {"result_seconds": 600})
@@ -92,6 +94,7 @@ async def test_a_list_that_is_split_frees_the_memory_of_each_failed_call(client,
         await assert_freed(client, mode)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_failure_that_a_bulk_result_names_frees_its_memory(client, start, mode):
     await client.define_queue("jobs", {"result_seconds": 600})
@@ -101,6 +104,7 @@ async def test_a_failure_that_a_bulk_result_names_frees_its_memory(client, start
         await assert_freed(client, mode)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("mode", MODES)
 async def test_the_parts_of_a_split_list_get_the_memory_of_the_failed_call(client, start, mode):
     await client.enqueue("jobs", [NewMessage(body=body) for body in ("needs room", "raises")])
@@ -155,6 +159,7 @@ def test_a_collection_does_not_count_against_the_timeout_of_another_job(is_bulk,
     virtual_time.run(run_job())
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_bulk", [False, True])
 @pytest.mark.parametrize("follows_error", [False, True])
 @pytest.mark.parametrize("request_type", [RetryLater, PauseQueue])
@@ -185,6 +190,7 @@ def test_a_disabled_collector_stays_off(monkeypatch):
     assert failed_frames.Collector().collect_if_allowed()
 
 
+@pytest.mark.sweep
 @given(st.lists(st.tuples(st.floats(0, 3), st.booleans()), min_size=1, max_size=20), st.floats(0.001, 1))
 def test_a_collection_follows_each_failure_and_all_stay_within_the_budget(failures, duration):
     starts = []
@@ -205,6 +211,7 @@ def test_a_collection_follows_each_failure_and_all_stay_within_the_budget(failur
     assert all(later - earlier > 20 * duration - 1e-6 for earlier, later in pairwise(starts))
 
 
+@pytest.mark.sweep
 @pytest.mark.filterwarnings("ignore:coroutine 'sleep' was never awaited")
 @pytest.mark.parametrize("is_bulk", [False, True])
 @pytest.mark.parametrize("mode", MODES[1:])
@@ -227,6 +234,7 @@ def text_of(error):
     return "".join(traceback.format_exception(error))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_async", [False, True])
 async def test_whoever_keeps_a_failed_jobs_error_finds_its_traceback(client, caplog, is_async):
     worker, errors = Worker(client, retries=0), []

@@ -133,6 +133,7 @@ def test_unfinished_jobs_are_not_polled_and_each_result_arrives_at_once():
     in_shop(test)
 
 
+@pytest.mark.sweep
 @settings(max_examples=15)
 @given(
     states=st.lists(st.sampled_from(["acked", "dead", "leased", "unknown", "malformed"]), min_size=10, max_size=30),
@@ -178,6 +179,7 @@ async def first_change(job):
     return await anext(states)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("wait", "polls_singly"),
     [
@@ -220,6 +222,7 @@ def test_a_caller_without_a_slot_keeps_its_deadline_and_a_status_does_not_queue_
     in_shop(test, FILES)
 
 
+@pytest.mark.sweep
 @settings(max_examples=15)
 @given(
     ends_after=st.sampled_from([None, 0.1, 3.3, 19.9, 27]),
@@ -354,6 +357,7 @@ def test_a_codec_decodes_each_result_once_in_the_context_of_its_caller(has_finis
     in_shop(test, FILES, Codec())
 
 
+@pytest.mark.sweep
 def test_a_caller_without_a_slot_outlasts_an_outage_as_one_with_a_slot_does():
     async def test(shop):
         await shop.finish(jobs := await shop.start(LONG_POLLS + 5))

@@ -42,6 +42,7 @@ def test_each_parameter_of_a_decorator_is_an_option_or_its_own(decorator):
     assert parameters.keys() - {*HandlerOptions._fields, "function", "unknown"} == DECORATORS[decorator][0].keys()
 
 
+@pytest.mark.sweep
 @OPTIONS
 @pytest.mark.parametrize("decorator", DECORATORS)
 def test_a_decorator_passes_an_option_to_its_handler_or_refuses_it(decorator, name):
@@ -75,6 +76,7 @@ def recorded_run(**options):
     return attempts, recorder.messages, [str(each.message) for each in caught]
 
 
+@pytest.mark.sweep
 @OPTIONS
 def test_the_recorder_follows_an_option_or_warns_of_it(name, caplog):
     # The recorder runs one job at a time, in the test's thread, without leases, and keeps all results.
@@ -87,11 +89,13 @@ def test_the_recorder_follows_an_option_or_warns_of_it(name, caplog):
     assert has_effect != is_meaningless
 
 
+@pytest.mark.sweep
 @OPTIONS
 def test_the_simulation_varies_an_option_or_says_why_not(name):
     assert (name in plan.HANDLER_OPTIONS) != (name in plan.OTHER_HANDLER_OPTIONS)
 
 
+@pytest.mark.sweep
 @OPTIONS
 def test_the_reference_lists_an_option(name, pytestconfig):
     assert f"\n| `{name}` |" in (pytestconfig.rootpath / "docs/reference/worker-rules.md").read_text()

@@ -70,6 +70,7 @@ print("end")
     assert await ended(tmp_path, node, program, number) == (0, "cleaned up\nend\n")
 
 
+@pytest.mark.sweep
 async def test_a_program_with_a_worker_beside_other_tasks_ends_at_sigterm(
     client: AsyncClient, node: Node, tmp_path: Path
 ) -> None:

@@ -123,6 +123,7 @@ async def post_with_aiohttp():
         pass
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("post", [post_with_requests, post_with_httpx, post_with_aiohttp])
 async def test_the_secret_of_a_webhook_is_neither_stored_nor_logged(client, post, caplog):
     stored = await stored_failure(client, post)

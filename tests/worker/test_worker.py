@@ -293,6 +293,7 @@ async def test_a_queue_that_is_created_again_gets_the_dead_letter_queue_of_its_h
     assert [letter.body for letter in (await client.peek("dead")).messages] == ["poison"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("before", "after", "says"),
     [
@@ -412,6 +413,7 @@ async def test_a_message_whose_workers_died_is_not_given_up_unhandled(node: Node
     assert len(called) == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("retries", [1, None])
 async def test_before_a_message_is_given_up_for_expired_leases_it_is_handled_alone(
     node: Node, client: AsyncClient, retries: int | None
@@ -476,6 +478,7 @@ async def test_a_message_that_was_nacked_is_not_handled_alone(node: Node, client
         await until(lambda: worker.counts.ended[QUEUE, "acked"] == 2)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("prefetch", [None, 50])
 async def test_workers_share_max_leased_instead_of_prefetching(
     node: Node, client: AsyncClient, prefetch: int | None
@@ -615,6 +618,7 @@ async def test_a_worker_runs_again_in_another_loop(node: Node, client: AsyncClie
     assert seen == [1, 2]
 
 
+@pytest.mark.sweep
 async def test_until_empty_waits_for_all_queues_and_delayed_messages(node: Node, client: AsyncClient) -> None:
     worker, seen = Worker(client), []
 
@@ -683,6 +687,7 @@ async def on_a_stream(client: AsyncClient, messages: list[NewMessage]) -> None:
             await stream.enqueue("next", message)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("send", [by_single_calls, many_together, through_a_topic, in_a_transaction, on_a_stream])
 async def test_a_trace_continues_in_every_way_to_enqueue(
     client: AsyncClient, monkeypatch: pytest.MonkeyPatch, send: Callable[..., Awaitable[None]]

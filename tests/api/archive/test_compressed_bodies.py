@@ -33,6 +33,7 @@ def searchable_files(monkeypatch):
     monkeypatch.setattr(compression, "compress", bytes)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("repeats", [100, 10_000])
 @pytest.mark.parametrize("way", ["single", "bulk", "transaction", "topic", "edit"])
 async def test_a_body_is_compressed_in_the_log_the_tables_and_the_archive(cluster, way, repeats):
@@ -118,6 +119,7 @@ async def test_a_search_of_the_archive_counts_the_expanded_bytes_as_its_work(clu
     assert max(works) < 600_000
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("mode", ["no-bodies", "off"])
 @pytest.mark.parametrize("is_dead_letter", [False, True])
 async def test_the_archive_withholds_compressed_bodies(cluster, mode, is_dead_letter):

@@ -25,6 +25,7 @@ async def reject(cluster, queue, body, group="g", **settings):
     await cluster.settle("reject", await cluster.client.lease(queue), queue)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("mode", ["no-bodies", "off"])
 @pytest.mark.parametrize("path", [REPLAY, UNDO])
 @pytest.mark.parametrize("settings", [{}, {"partitions": 2}], ids=str)
@@ -52,6 +53,7 @@ async def test_a_shared_dead_letter_queue_withholds_only_excluded_messages(clust
     assert [message["body"] for message in await client.lease(max=3)] == ["first", "last"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_purged", [False, True])
 async def test_a_dead_letter_keeps_its_mode_in_a_second_dead_letter_queue(cluster, is_purged):
     client = await cluster.start()
@@ -77,6 +79,7 @@ async def test_a_dead_letter_keeps_its_mode_after_a_move(cluster, is_purged):
     assert await cluster.bodies("outcome=acked,purged") == ["public", None]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize(
     "settings", [{}, {"max_leased_per_group": 1}, {"fair": True}, {"fair": True, "max_leased_per_group": 1}], ids=str
@@ -108,6 +111,7 @@ async def test_a_purge_keeps_no_detail_of_an_excluded_dead_letter(cluster, setti
     assert not await client.lease()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("mode", ["no-bodies", "off"])
 @pytest.mark.parametrize("route", ["move", "redrive"])
 async def test_a_restart_during_a_purge_withholds_the_details_of_moved_but_not_of_redriven_jobs(cluster, route, mode):

@@ -57,6 +57,7 @@ def test_a_summary_is_found_whatever_its_name_and_numbers():
     assert summaries.find(encoded, Series(0, "a/qq")) is summaries.find(encoded, Series(3, "a/q")) is None
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("damage", [lambda _: None, lambda path: path.unlink(), lambda path: flip(path, 9)])
 async def test_full_files_are_searched_and_erased_whatever_happens_to_their_summaries(cluster, monkeypatch, damage):
     monkeypatch.setattr(store, "_SEGMENT_CHUNKS_MAX", 1)

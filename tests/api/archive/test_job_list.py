@@ -57,6 +57,7 @@ async def one_job_in_each_state(cluster: Cluster, queue: str = "jobs", **setting
     await send(client, queue, f"{queue} ready", attributes={"kind": "DoReady"})
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("settings", [{}, {"partitions": 3}])
 async def test_each_job_is_in_one_state_and_is_found_by_queue_and_handler(cluster: Cluster, settings: Any) -> None:
     client = await cluster.start()
@@ -158,6 +159,7 @@ async def test_a_token_sees_only_the_jobs_that_it_may_read(cluster: Cluster) -> 
     assert (await client("GET", "/v1/jobs?queue=mail", headers=reader)).status == 403
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("state", ["ready", "scheduled", "running", "finished"])
 async def test_small_queues_come_before_the_rest_of_a_large_one(cluster: Cluster, state: str) -> None:
     client = await cluster.start()

@@ -116,6 +116,7 @@ async def test_a_search_is_bounded_and_continues_with_its_cursor(
     assert await cluster.bodies("text=needle") == ["needle"]
 
 
+@pytest.mark.sweep
 async def test_the_latest_page_costs_the_same_in_a_larger_archive(cluster: Cluster) -> None:
     await cluster.start(budget=BUDGET._replace(finished_bytes=16 * 40_000))
     await cluster.run_jobs("quiet", queue="quiet")
@@ -172,6 +173,7 @@ async def forget(cluster: Cluster, client: Client) -> Reply:
     return request.result()
 
 
+@pytest.mark.sweep
 async def test_forget_erases_one_queue_also_on_a_node_that_was_down(cluster: Cluster) -> None:
     client = await cluster.start(2, BUDGET._replace(finished_bytes=16 * 4096))
     first, second = cluster.members
@@ -196,6 +198,7 @@ async def test_forget_erases_one_queue_also_on_a_node_that_was_down(cluster: Clu
         assert b"secret" not in member.content()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("grants", "status"),
     [(["admin:jobs"], 403), (["consume:jobs"], 403), (["admin:*", "read:x"], 403), (["admin:jobs", "read:jobs"], 200)],

@@ -61,6 +61,7 @@ async def test_a_story_has_the_attempts_in_every_state_and_across_a_redrive(clus
     assert "logs" not in (await client("GET", f"/v1/messages/{first}/story")).json
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(4))
 async def test_each_job_gets_exactly_its_last_ten_attempts(cluster: Cluster, seed: int) -> None:
     rng = random.Random(seed)
@@ -95,6 +96,7 @@ async def test_a_log_whose_request_was_slow_is_found(cluster: Cluster) -> None:
     assert await logs_of(cluster, first) == ([(1, "late", "at 1")], None)
 
 
+@pytest.mark.sweep
 async def test_a_search_reads_only_around_the_attempts(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     client = await cluster.start()
     await client("PUT", JOBS, {"max_failures": 1000})
@@ -116,6 +118,7 @@ async def test_a_search_reads_only_around_the_attempts(cluster: Cluster, monkeyp
     assert "took too long" in str((await logs_of(cluster, middle))[1])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("mode", ["no-bodies", "off"])
 async def test_a_queue_without_archived_bodies_archives_no_log_and_no_traceback(cluster: Cluster, mode: Any) -> None:
     client = await cluster.start()
@@ -206,6 +209,7 @@ async def test_a_bad_log_is_refused(cluster: Cluster, change: dict[str, Any]) ->
     assert (await client("POST", f"{JOBS}/logs", {"logs": [log]})).status == 422
 
 
+@pytest.mark.sweep
 async def test_retries_stay_within_their_budget_and_evict_no_finished_job(cluster: Cluster) -> None:
     client = await cluster.start(budget=BUDGET._replace(finished_bytes=16 * 4096, log_bytes=16 * 4096))
     await cluster.run_jobs("finished")

@@ -29,6 +29,7 @@ async def outcomes(library: AsyncClient) -> list[Any]:
     return [message.signal for message in await library.lease("jobs", max=100)]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("method", ["POST", "DELETE"])
 async def test_an_undo_keeps_a_signal_that_was_still_waking_its_messages(cluster, library, monkeypatch, method) -> None:
     monkeypatch.setattr(signals, "WOKEN_MAX", 1)
@@ -59,6 +60,7 @@ async def test_a_replay_reports_an_unfinished_wait_instead_of_timing_it_out(clus
     assert await outcomes(library) == [] == (await library.peek("jobs", state="delayed")).messages
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("text", "count"), [("paid-ada", 1), ("lovelace", 1), ("null", 0)])
 async def test_a_search_finds_the_name_and_the_value_of_a_signal(cluster, library, text, count) -> None:
     await library.enqueue("jobs", [WAITING, NewMessage(body=2, wait_for="other", delay_seconds=1)])

@@ -121,6 +121,7 @@ def effects(client: Client) -> list[Any]:
     return found
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_tokens", [False, True])
 @pytest.mark.parametrize("seed", range(3))
 async def test_concurrent_requests_act_as_if_they_came_one_after_another(

@@ -37,6 +37,7 @@ def propose(node, commands):
     return [node.api.shared.coalescers[type(command)].propose(command, "client", None) for command in commands]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_ids", [False, True])
 @pytest.mark.parametrize(
     ("command", "is_shared"),

@@ -160,6 +160,7 @@ async def test_an_adoption_is_the_only_cause_until_it_ends(
     assert [cause["type"] for cause in (await client("GET", f"{path}/causes")).json["causes"]] == ["no-consumer"]
 
 
+@pytest.mark.sweep
 @given(st.lists(st.tuples(st.integers(0, 5), st.integers(0, 5), st.sampled_from([0, 1_000, 15_000])), max_size=60))
 def test_the_memory_is_bounded_and_no_newcomer_restarts_a_wait(requests: list[tuple[int, int, int]]) -> None:
     now_ms = 0

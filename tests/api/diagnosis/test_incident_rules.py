@@ -52,6 +52,7 @@ def tracker(client: Client) -> FailureShares:
     return client.replica.machine._state.component(FailureShares)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("settings", [{}, {"partitions": 2}])
 async def test_a_rare_handler_that_always_fails_is_named_with_its_error_and_version(
     client: Client, settings: dict[str, int]
@@ -91,6 +92,7 @@ async def test_an_outage_is_one_cause_with_its_handler_and_version(client: Clien
     assert await causes(client) == {}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("bad", "is_reported"), [(1, False), (15, True)])
 async def test_a_sample_of_a_busy_queue_gives_the_same_verdict(client: Client, bad: int, is_reported: bool) -> None:
     with patch.object(failure_shares, "_READS_MAX", 100):
@@ -168,6 +170,7 @@ async def test_a_signal_store_is_reported_only_if_undelivered_signals_fill_it(cl
         assert await causes(client) == {}
 
 
+@pytest.mark.sweep
 async def test_slower_jobs_are_named_until_they_are_fast_again(client: Client) -> None:
     texts = []
     for seconds in [2] * 15 + [12] * 6 + [2] * 3:
@@ -225,6 +228,7 @@ async def test_many_handlers_that_fail_once_do_not_evict_an_incident(client: Cli
     assert "of `Mail`" in (await causes(client))["failing-jobs"]["text"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("good", [[], ["Receipt"]])
 async def test_causes_quote_no_erased_text(client: Client, good: list[str]) -> None:
     for _ in range(3):

@@ -15,6 +15,7 @@ def _is_cheap_example(seed: int, event: str) -> bool:
     return plan.event == event and not others and not plan.blind_spot and plan.rate < 0.5
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("event", [*INCIDENTS, *(pytest.param(event, marks=pytest.mark.slow) for event in HEALTHY)])
 async def test_only_an_incident_is_reported(event: str) -> None:
     seed = next(seed for seed in count() if _is_cheap_example(seed, event))

@@ -83,6 +83,7 @@ async def test_every_kind_of_discard_is_reported_but_no_purge(client: Client, se
     assert "discarded-jobs" in await causes(client, JOBS)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("name", "archive", "routing_key", "is_own"),
     [
@@ -107,6 +108,7 @@ async def test_only_celerys_own_messages_wait_and_expire_unreported(
     assert await has_discard_gauge(client, 0 if is_own else 1)
 
 
+@pytest.mark.sweep
 async def test_a_long_wait_names_its_end_and_what_is_ahead(client: Client) -> None:
     await send(client, 1000, attributes={"kind": "Import"}, group="acme")
     for step in range(13):
@@ -199,6 +201,7 @@ async def test_retries_at_a_fixed_interval_are_no_timer(client: Client) -> None:
     assert await causes(client) == {}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("other_node", ["idle", "used", "silent", "restarted"])
 async def test_a_producer_that_may_use_another_node_has_not_stopped(client: Client, other_node: str) -> None:
     other = ProducerTracker()
@@ -214,6 +217,7 @@ async def test_a_producer_that_may_use_another_node_has_not_stopped(client: Clie
         assert ("stopped-producer" in await causes(client)) == (other_node == "idle")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_alive", [False, True])
 async def test_a_silent_relay_is_reported_unless_its_heartbeats_continue(client: Client, is_alive: bool) -> None:
     for seconds in range(1, 20):
@@ -275,6 +279,7 @@ async def test_expired_dead_letters_need_a_longer_retention_and_no_dead_letter_q
     assert ("set dead --retention-seconds" in advice, "dead.dead" in advice) == (True, False)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("cause", ["failing-jobs", "failing-queue"])
 async def test_expired_celery_tasks_need_more_workers_and_no_redrive(client: Client, cause: str) -> None:
     await client("PUT", JOBS, {"dead_letter_queue": "dead"})
@@ -288,6 +293,7 @@ async def test_expired_celery_tasks_need_more_workers_and_no_redrive(client: Cli
     assert all("raise `expires`" in found[kind]["help"] for kind in (cause, "dead-letters"))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("twin", [None, "delay", "ack", "long job", "restart", "pause"])
 @pytest.mark.parametrize("settings", [{}, {"partitions": 2}])
 async def test_only_steady_releases_without_any_work_are_a_loop(
@@ -314,6 +320,7 @@ async def test_only_steady_releases_without_any_work_are_a_loop(
     assert "release-loop" not in await causes(client, JOBS)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("count", "is_long"), [(200, True), (5, False)])
 async def test_hours_of_slow_jobs_are_a_long_wait_before_and_after_the_first_ack(
     client: Client, count: int, is_long: bool

@@ -123,6 +123,7 @@ async def test_an_erasure_hides_an_earlier_error(client: Client) -> None:
     assert "API_KEY" not in str(cause)
 
 
+@pytest.mark.sweep
 async def test_a_report_replaces_the_blame_on_the_deployment(client: Client) -> None:
     for _ in range(10):
         await job(client, "broken", "nack")
@@ -134,6 +135,7 @@ async def test_a_report_replaces_the_blame_on_the_deployment(client: Client) -> 
     assert [cause["type"] for cause in await blamed(client)] == ["failing-worker"]
 
 
+@pytest.mark.sweep
 async def test_a_handler_that_mostly_fails_everywhere_blames_no_worker(client: Client) -> None:
     for _ in range(8):
         for worker, how in ("unlucky", "nack"), ("other", "nack"), ("other", "nack"), ("other", "ack"):
@@ -149,6 +151,7 @@ async def test_an_outage_of_the_whole_queue_comes_before_a_report(client: Client
     assert [cause["type"] for cause in await blamed(client)] == ["failing-queue"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "header",
     ["x", ",,", "handler=a", "handler=a&failures=-1&since=0&last=0", "%ff=%", "é", "locks=x&since=0&handler=a"],
@@ -159,6 +162,7 @@ async def test_an_invalid_header_is_ignored(client: Client, header: str) -> None
     assert await blamed(client) == []
 
 
+@pytest.mark.sweep
 @settings(max_examples=50)
 @given(strategies.text(min_size=1, max_size=30), strategies.text(max_size=100))
 def test_any_name_and_error_reach_the_node(name: str, error: str) -> None:

@@ -119,6 +119,7 @@ async def test_a_queue_that_was_created_again_has_no_history_of_the_one_before(c
     assert (found["ready"][-2:], found["enqueued"][-2:]) == ([None, 1], [None, 1])
 
 
+@pytest.mark.sweep
 async def test_a_range_has_steps_that_suit_it(client: Client) -> None:
     await client.enqueue("a")
     for _ in range(4 * 60):
@@ -178,6 +179,7 @@ async def test_the_history_of_many_queues_takes_bounded_memory(client: Client, m
     assert len(of._series["default/q1"]._decode_old()) <= 96
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("end", ["stopped", "killed"])
 async def test_the_history_survives_the_restart_of_a_node(serve: Serve, tmp_path: Path, end: str) -> None:
     before = await serve(folder=tmp_path)
@@ -259,6 +261,7 @@ async def test_a_queue_created_again_while_a_node_was_away_has_a_new_history(ser
     assert (await read(after))["ready"] == [None] * 59 + [1]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "change",
     [

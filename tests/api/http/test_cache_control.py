@@ -15,6 +15,7 @@ NO_STORE = b"\r\nCache-Control: no-store\r\n"
 FILES = {"/docs/{asset}": "/docs/swagger-ui.css", "/dashboard/{asset}": "/dashboard/live_state.js"}
 
 
+@pytest.mark.sweep
 async def test_no_response_of_any_route_is_stored(client: Client) -> None:
     await client.enqueue("x")
     stored = []
@@ -28,6 +29,7 @@ async def test_no_response_of_any_route_is_stored(client: Client) -> None:
     assert not stored
 
 
+@pytest.mark.sweep
 async def test_pages_and_their_files_are_sent_again_only_when_they_changed(client: Client) -> None:
     paths = [FILES.get(route.pattern, route.pattern) for route in ROUTES if 304 in route.responses]
     assert len(paths) == 6

@@ -14,6 +14,7 @@ SUBSCRIPTION = "/v1/topics/news/subscriptions/jobs"
 JSON = {"Content-Type": "application/json"}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("body", "told"),
     [
@@ -46,6 +47,7 @@ async def test_a_problem_says_why_a_request_is_not_json(client: Client, body: by
     assert told in reply.json["detail"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("method", "path", "body", "field", "told"),
     [
@@ -99,6 +101,7 @@ async def test_problems_with_msgpack_are_explained_too(client: Client) -> None:
     assert (broken.status, "is not msgpack" in msgspec.json.decode(broken.data)["detail"]) == (400, True)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("method", "path", "status", "told"),
     [
@@ -149,6 +152,7 @@ async def test_json_is_read_in_the_encodings_that_windows_saves(client: Client, 
     assert (message["body"], message["attributes"], raw["body"]) == ("grüße \U0001f600", {"a": "ü"}, "grüße")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("path", [MESSAGES, "/q/jobs"])
 @pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32", "utf-32-le", "utf-32-be", "cp1252"])
 async def test_json_in_another_encoding_is_refused_by_cause(client: Client, path: str, encoding: str) -> None:

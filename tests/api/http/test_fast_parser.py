@@ -160,6 +160,7 @@ async def test_requests_that_differ_only_in_their_token_are_judged_by_it(serve: 
             assert (await raw.ask(asked)).status == status
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("padding", ["", "x" * 600], ids=["cached whole", "cached by line"])
 async def test_no_cache_gives_a_request_the_rights_or_namespace_of_another(
     serve: Serve, connect: Connect, padding: str

@@ -10,6 +10,7 @@ from tests.api.http.helpers import exchange
 MESSAGES = "/v1/queues/jobs/messages"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "path",
     [
@@ -181,6 +182,7 @@ async def test_a_stopping_node_refuses_new_work_and_closes(client: Client) -> No
     assert reply.headers["Retry-After"] == "1"
 
 
+@pytest.mark.sweep
 @pytest.mark.plants_defects
 async def test_a_defect_gets_500_and_is_logged(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     async def fail(*_: object) -> None:

@@ -81,6 +81,7 @@ async def test_a_reader_learns_nothing_of_a_queue_that_it_may_not_read(client):
     assert ([job["id"] for job in before[0]["jobs"]], before[1]) == ([own], 403)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("path", ["/v1/jobs/external", "/v1/queues/jobs/jobs/external"])
 @pytest.mark.parametrize("query", ["", "?external_id=", "?external_id=" + "x" * 300], ids=["none", "empty", "long"])
 async def test_a_bad_id_is_refused(client, path, query):
@@ -100,6 +101,7 @@ async def test_many_ids_are_read_in_the_order_of_the_request(client):
         assert "body" not in job
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("external_ids", [[], [7], [""], ["x" * 300], ["7"] * 101, "7", [["7"]], ["\ud800"]])
 async def test_a_bad_list_is_refused(client, external_ids):
     await send(client, "jobs", "export")

@@ -83,6 +83,7 @@ async def test_the_names_of_handlers_need_the_scope_read(serve):
         assert (await client("GET", f"{JOBS}/handlers", headers=bearer(client, grant))).status == status
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("verb", "kind", "seconds", "is_reported"),
     [

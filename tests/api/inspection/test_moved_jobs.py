@@ -125,6 +125,7 @@ async def test_the_error_and_the_content_of_a_dead_letter_belong_to_the_queue_th
     assert await job.leaks() == {}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("end", ["ack", "cancel", "purge"])
 async def test_the_own_error_outlasts_the_dead_letter(job: Job, end: str) -> None:
     if end == "purge":
@@ -234,6 +235,7 @@ async def take_random_step(job: Job, generator: random.Random) -> None:
         await job.run("reject" if action == "reject" else "nack")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(6))
 async def test_no_route_reveals_the_other_queue_whatever_happens_there(client: Client, seed: int) -> None:
     generator = random.Random(seed)

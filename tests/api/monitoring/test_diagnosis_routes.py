@@ -249,6 +249,7 @@ async def test_a_full_queue_says_so(client: Client) -> None:
     assert await types(client) == ["full look"]
 
 
+@pytest.mark.sweep
 async def test_a_message_that_fails_again_and_again_deserves_a_look(client: Client) -> None:
     [message] = await client.enqueue("a")
     for _ in range(10):

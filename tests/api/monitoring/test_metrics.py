@@ -279,6 +279,7 @@ def scrape_jobs() -> dict[str, str]:
     return {job["job_name"]: job.get("metrics_path", "/metrics") for job in given["scrape_configs"]}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("rule", rules(), ids=lambda rule: rule["alert"])
 async def test_alerts_use_existing_metrics(client: Client, rule: dict[str, Any]) -> None:
     """Each alert uses metrics that its job scrapes."""

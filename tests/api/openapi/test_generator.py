@@ -65,6 +65,7 @@ def component(name: str) -> dict[str, Any]:
     return schema
 
 
+@pytest.mark.sweep
 @each_route
 def test_every_route_is_documented(route: Route) -> None:
     """`route_table.py` must give a route's request and response, its handler's docstring a summary, and
@@ -180,6 +181,7 @@ def test_another_answer_than_documented_fails_the_tests() -> None:
             openapi_conformance.check(*lease, status, content_type, body)
 
 
+@pytest.mark.sweep
 async def test_the_document_has_the_limits_of_the_node(serve: Serve) -> None:
     client = await serve(Limits(lease_messages=7))
     reply = await client("GET", "/openapi.json")
@@ -188,6 +190,7 @@ async def test_the_document_has_the_limits_of_the_node(serve: Serve) -> None:
     assert (await client("GET", "/openapi.json")).data == reply.data
 
 
+@pytest.mark.sweep
 async def test_the_document_is_made_once_and_in_a_thread(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
     """In the event loop, generating the document would delay heartbeats, and could cost a leader its leadership."""
     client = await serve(Limits(lease_messages=8))
@@ -205,6 +208,7 @@ async def test_the_document_is_made_once_and_in_a_thread(serve: Serve, monkeypat
     assert threads[0] is not threading.current_thread()
 
 
+@pytest.mark.sweep
 async def test_the_page_loads_only_files_of_the_node(client: Client) -> None:
     page = await client("GET", "/docs")
     assert page.headers["Content-Type"] == "text/html; charset=utf-8"

@@ -37,6 +37,7 @@ async def remove_all(cluster: Cluster, path: str) -> None:
     await (purge(cluster) if path == UNDO else cluster.settle("ack", await cluster.client.lease(max=20)))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("path", [REPLAY, UNDO])
 @pytest.mark.usefixtures("library")
 async def test_messages_at_the_limits_of_sqs_return_unchanged(cluster: Cluster, path: str) -> None:
@@ -105,6 +106,7 @@ async def test_a_copy_can_name_only_an_origin_to_which_the_token_may_send(
     assert (await cluster.client("POST", f"{PATH}/copies", {"messages": [message]}, headers=headers)).status == status
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("attributes", ["[]", "{}", '{"a":[]}', '{"a":1} ', '{"a":1e999}', "x"])
 async def test_a_copy_with_unreadable_attributes_is_refused(
     cluster: Cluster, library: AsyncClient, attributes: str
@@ -128,6 +130,7 @@ async def test_an_undo_restores_each_setting_that_still_has_its_default(cluster:
     assert (bodies(cluster), live(cluster)[1].dedup_id) == (["new", "old"], "a")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("setting", ["max_leased_per_group", "partitions"])
 async def test_a_setting_that_the_queue_cannot_get_back_needs_a_new_queue(
     cluster: Cluster, library: AsyncClient, setting: str
@@ -189,6 +192,7 @@ async def test_an_undo_of_one_partition_names_the_other_purges(cluster: Cluster,
     assert ("jobs.0" in warning, f"--purge {first}" in warning) == (True, True)
 
 
+@pytest.mark.sweep
 async def test_an_undo_keeps_no_content_in_memory_between_its_steps(cluster: Cluster, library: AsyncClient) -> None:
     sent = [
         NewMessage(body=f"{number}-{'x' * 999}", priority=number % 3, delay_seconds=number % 2) for number in range(12)
@@ -205,6 +209,7 @@ async def test_an_undo_keeps_no_content_in_memory_between_its_steps(cluster: Clu
     assert sorted(bodies(cluster)) == sorted(message.body for message in sent)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("rate", [None, 1])
 async def test_a_replay_keeps_the_order_of_a_group_that_was_acked_in_another(
     cluster: Cluster, library: AsyncClient, rate: int | None
@@ -233,6 +238,7 @@ async def test_a_replay_waits_until_a_purge_is_archived(
     assert (await library.replay_archived("jobs", outcomes=["purged"])).enqueued == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("outcome", ["acked", "purged"])
 async def test_again_after_a_second_incident_takes_only_its_jobs(
     cluster: Cluster, library: AsyncClient, outcome: Any
@@ -303,6 +309,7 @@ async def test_an_undo_that_fails_after_creating_the_queue_still_completes_its_d
     assert (await library.queue_settings("jobs"))["max_messages"] == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("method", ["POST", "DELETE"])
 async def test_the_steps_that_keep_the_name_subscribe_the_queue_again(
     cluster: Cluster, library: AsyncClient, method: str
@@ -366,6 +373,7 @@ async def test_the_first_json_lease_of_a_copy_has_its_progress(cluster: Cluster,
     assert [message.get("progress") for message in await client.lease(queue, max=3)] == [None, {"rows": 500}, None]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("meanwhile", ["nothing", "purge", "six days"])
 async def test_a_partial_undo_is_completed_once_the_gap_has_closed(cluster: Cluster, meanwhile: str) -> None:
     client = await cluster.start(2, BUDGET._replace(seconds=30 * 86_400))

@@ -25,6 +25,7 @@ async def limits(library: AsyncClient, queue: str = "jobs") -> dict[str, Any]:
     return {name: settings[name] for name in OLD}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("target", ["missing", "recreated", "recreated with notes"])
 async def test_an_undo_restores_the_protection_and_leaves_it_to_the_code(
     cluster: Cluster, library: AsyncClient, target: str
@@ -73,6 +74,7 @@ async def test_a_worker_that_declares_during_an_undo_gets_its_values(
     assert await limits(library) == NEW | {"max_leased": 1}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("override", [{}, {"max_leased": 1}, {"rate_limit": 2, "rate_seconds": 1}])
 async def test_only_an_operators_value_replaces_what_a_worker_has_declared_since_the_deletion(
     cluster: Cluster, library: AsyncClient, override: dict[str, int]

@@ -2,10 +2,13 @@
 
 # ruff: noqa: F811 - imported fixtures
 
+import pytest
+
 from raftq.api.archive.reader import ArchiveReader
 from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
 
 
+@pytest.mark.sweep
 async def test_the_parts_return_although_the_old_name_has_got_a_signal_since(site):
     await site.cluster.client("PUT", "/v1/batches/b", {})
     await site.send()

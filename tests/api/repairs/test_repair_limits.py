@@ -35,6 +35,7 @@ async def test_an_undo_does_not_combine_an_old_period_with_a_new_rate_limit(clus
     assert (after["rate_limit"], after["rate_seconds"], after["max_leased"]) == (100, before["rate_seconds"], 2)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("state", ["ready", "leased", "delayed"])
 @pytest.mark.parametrize(("limit", "value"), [("max_messages", 2), ("max_bytes", 2500)])
 async def test_a_replay_fills_the_remaining_room_and_names_the_limit(cluster, library, state, limit, value):
@@ -58,6 +59,7 @@ async def test_large_messages_and_chains_are_copied_in_smaller_pages(cluster, li
     assert [len(page) for page in queue_copy.paginate(live(cluster))] == [2, 2, 1]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("begun", "changed"), [({}, {"to": "other"}), ({"to": "other"}, {})])
 async def test_an_undo_that_has_begun_keeps_its_target(cluster, library, begun, changed):
     await library.enqueue("jobs", [NewMessage(body=body) for body in "abcde"])

@@ -128,6 +128,7 @@ async def test_a_replay_warns_of_jobs_whose_wait_has_timed_out(cluster, library)
     assert "They will time out again at once" in (await preview(cluster, REPLAY))["warnings"][1]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("method", "action"), [("POST", "undid a purge"), ("DELETE", "undid a deletion")])
 async def test_an_undo_reports_its_progress_and_is_in_the_activity_log(cluster, library, method, action):
     await cluster.client.enqueue(*"abc")
@@ -164,6 +165,7 @@ async def test_the_purge_of_a_partition_is_undone_by_the_name_of_its_queue(clust
     assert "is a partition: name jobs," in await invalid(cluster, "/v1/queues/jobs.1/archive/undo", "queue")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("modes", [["off"], ["off", "on"]], ids=str)
 async def test_an_undo_needs_the_name_of_a_purge_if_a_later_one_may_be_missing(cluster, library, modes):
     await cluster.client.enqueue("a")

@@ -62,6 +62,7 @@ async def test_a_copy_that_was_acked_in_error_needs_no_choice(cluster, library):
     assert bodies(cluster) == ["ada"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("options", "expected"),
     [
@@ -110,6 +111,7 @@ async def test_an_interrupted_replay_keeps_its_choice_unless_it_gets_another(clu
     assert [(await cluster.client("POST", REPLAY, step)).json["enqueued"] for step in steps] == [3, 6, 6]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("repeated", [None, "send"])
 async def test_a_page_whose_result_was_lost_is_no_repeat(cluster, library, monkeypatch, repeated):
     """A purge forgets the page's request id, and an undo returns its copies."""
@@ -132,6 +134,7 @@ async def test_a_page_whose_result_was_lost_is_no_repeat(cluster, library, monke
     assert bodies(cluster) == [*"abcde"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("to", [None, "other"])
 @pytest.mark.parametrize("settings", [{}, {"partitions": 2}], ids=str)
 async def test_a_replay_recognizes_the_jobs_of_an_undo(cluster, library, settings, to):
@@ -150,6 +153,7 @@ async def test_an_undo_skips_the_jobs_of_a_replay(cluster, library):
     assert bodies(cluster) == ["ada", "bob"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_undone", [False, True])
 async def test_a_job_and_its_purged_copy_are_one_job(cluster, library, is_undone):
     await cluster.client.enqueue("ada")
@@ -176,6 +180,7 @@ async def test_a_job_that_an_undo_has_left_out_is_replayed_once(cluster, library
     await refusal(cluster, library, outcomes=["purged"], text="old")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("settings", [{}, {"partitions": 2}, {"dead_letter_queue": "failed"}], ids=str)
 async def test_only_dead_jobs_whose_letters_have_ended_are_no_repeats(cluster, library, settings):
     await library.define_queue("jobs", settings)
@@ -197,6 +202,7 @@ async def test_only_dead_jobs_whose_letters_have_ended_are_no_repeats(cluster, l
     assert (sorted(bodies(cluster)), result.left_out["dead_letter"].count) == (["acked", "deleted", "purged"], 2)
 
 
+@pytest.mark.sweep
 async def test_a_dead_job_whose_letter_has_died_again_is_sent_only_on_request(cluster, library):
     await library.define_queue("failed", {"dead_letter_queue": "failed-twice"})
     await library.define_queue("jobs", {"dead_letter_queue": "failed"})
@@ -208,6 +214,7 @@ async def test_a_dead_job_whose_letter_has_died_again_is_sent_only_on_request(cl
     assert bodies(cluster) == ["ada"]
 
 
+@pytest.mark.sweep
 async def test_a_replay_reads_each_dead_letter_once_and_a_request_only_a_part(cluster, library, monkeypatch):
     monkeypatch.setattr(archive_scans, "_PAGE_RECORDS", 2)
     monkeypatch.setattr(archive_scans, "_PAGES_MAX", 2)
@@ -247,6 +254,7 @@ async def test_the_end_of_a_dead_letter_is_found_once_its_gap_is_filled(cluster,
     assert (await library.replay_archived("jobs", outcomes=["dead"])).enqueued == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(12))
 async def test_no_mix_of_replays_redrives_and_an_undo_returns_a_job_twice(cluster, library, seed):
     random = Random(seed)
@@ -294,6 +302,7 @@ async def purge_other_jobs(cluster, method="POST"):
     await work(cluster)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("method", ["POST", "DELETE"])
 @pytest.mark.parametrize("settings", [{}, {"partitions": 2}], ids=str)
 async def test_a_first_replay_after_a_purge_needs_no_choice(cluster, library, settings, method):
@@ -306,6 +315,7 @@ async def test_a_first_replay_after_a_purge_needs_no_choice(cluster, library, se
     assert bodies(cluster) == ["job ada"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("method", ["POST", "DELETE"])
 @pytest.mark.parametrize("settings", [{}, {"partitions": 2}], ids=str)
 async def test_a_purge_hides_no_job_that_was_replayed_and_has_run(cluster, library, settings, method):
@@ -330,6 +340,7 @@ async def test_a_replay_returns_a_job_whose_copy_was_purged(cluster, library):
     assert bodies(cluster) == ["ada"]
 
 
+@pytest.mark.sweep
 async def test_a_second_purge_hides_no_job_that_an_undo_has_returned(cluster, library):
     await cluster.client.enqueue("ada")
     await purge(cluster)
@@ -354,6 +365,7 @@ def no_room_for_purges(cluster, library):
     cluster.members[0].archive.purge_bytes_max = 0
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("no_room_for_purges")
 @pytest.mark.parametrize(("repeated", "expected"), [("skip", ["new"]), ("send", ["ada", "new"])])
 async def test_jobs_from_before_a_purge_that_was_too_large_need_a_choice(cluster, library, repeated, expected):
@@ -396,6 +408,7 @@ async def purge_dead_letters(cluster, library):
     cluster.expire()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("to", [None, "other"])
 async def test_a_dead_letter_that_was_brought_back_has_not_ended(cluster, library, to):
     await kill(cluster, "ada")
@@ -404,6 +417,7 @@ async def test_a_dead_letter_that_was_brought_back_has_not_ended(cluster, librar
     assert "1 whose dead letter may still exist" in await refusal(cluster, library, outcomes=["dead"])
 
 
+@pytest.mark.sweep
 async def test_a_dead_letter_that_was_brought_back_and_redriven_has_not_ended(cluster, library):
     await kill(cluster, "ada")
     await purge_dead_letters(cluster, library)
@@ -417,6 +431,7 @@ async def test_a_dead_letter_that_was_brought_back_and_redriven_has_not_ended(cl
     assert bodies(cluster) == ["bob"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_purged", [False, True])
 async def test_a_dead_letter_that_has_ended_a_second_time_needs_no_choice(cluster, library, is_purged):
     await kill(cluster, "ada")

@@ -11,6 +11,7 @@ from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
 UNIQUE = {"dedup_id": "invoice-7", "dedup_until": "done"}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("creator", ["restore", "producer", "definition"])
 async def test_a_restore_holds_no_id_in_a_queue_that_another_program_creates_just_before_it(site, monkeypatch, creator):
     await site.send(**UNIQUE)

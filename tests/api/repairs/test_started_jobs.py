@@ -25,6 +25,7 @@ def origins(site, queue):
     return [dead and (dead.queue, dead.reason) for dead in found]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("tool", [tool for tool in TOOLS if tool != "move"])
 async def test_a_started_job_returns_as_one_dead_letter_and_another_leased_job_is_ready(site, tool):
     await start_one_of_two(site)

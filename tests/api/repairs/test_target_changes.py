@@ -67,6 +67,7 @@ CASES = {
 }
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("case", CASES)
 def test_each_history_of_a_target_has_its_change(case):
     mark, facts, change = CASES[case]
@@ -148,6 +149,7 @@ def change_after(before, after):
     return change_since(mark, facts), set(queue.happened)
 
 
+@pytest.mark.sweep
 @settings(max_examples=200)
 @given(before=histories(st.just(True)), after=histories(st.just(True)))
 def test_with_a_whole_archive_a_target_is_emptied_exactly_if_no_message_has_left_in_another_way(before, after):
@@ -159,6 +161,7 @@ def test_with_a_whole_archive_a_target_is_emptied_exactly_if_no_message_has_left
         assert change == ("used" if happened & {"ack", "cancel"} else "emptied")
 
 
+@pytest.mark.sweep
 @settings(max_examples=200)
 @given(before=histories(st.booleans()), after=histories(st.booleans()))
 def test_a_gap_in_the_archive_hides_no_purge_and_no_ack_in_a_queue_that_still_has_its_counters(before, after):

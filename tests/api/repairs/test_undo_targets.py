@@ -66,6 +66,7 @@ async def test_an_undo_holds_no_id_in_a_queue_that_has_replaced_its_own_and_give
     assert site.copy("eu").info.settings.lease_ms == 77_000
 
 
+@pytest.mark.sweep
 async def test_an_undo_holds_no_id_in_a_queue_that_a_producer_creates_just_before_it(site, monkeypatch):
     await delete_a_unique_job(site)
     create = queue_copy.DefinitionCopier.create
@@ -100,6 +101,7 @@ async def delete_keys_in_partitions(site, messages):
     await site.cause_need_for("undo of a deletion")
 
 
+@pytest.mark.sweep
 async def test_an_undo_into_a_queue_without_partitions_counts_the_copies_that_replace_each_other(site):
     await delete_keys_in_partitions(site, [(partition, "price") for partition in range(4)])
     await site.client.define_queue("jobs", {})
@@ -110,6 +112,7 @@ async def test_an_undo_into_a_queue_without_partitions_counts_the_copies_that_re
     assert site.copy("jobs").info.ready == 1
 
 
+@pytest.mark.sweep
 async def test_a_replaced_copy_of_an_earlier_undo_does_not_lower_the_count(site):
     for _ in range(2):
         await delete_keys_in_partitions(site, [(0, "price")])
@@ -120,6 +123,7 @@ async def test_a_replaced_copy_of_an_earlier_undo_does_not_lower_the_count(site)
         assert (report["enqueued"], count(report, "replaced")) == (1, 0)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(8))
 async def test_an_interrupted_undo_counts_exactly_the_messages_that_are_back(site, monkeypatch, seed):
     rng = random.Random(seed)
@@ -141,6 +145,7 @@ async def test_an_interrupted_undo_counts_exactly_the_messages_that_are_back(sit
     assert report["enqueued"] + count(report, "replaced") == len(messages)
 
 
+@pytest.mark.sweep
 async def test_an_undo_after_a_restore_names_the_copies_that_have_left(site):
     ids = [await site.send() for _ in range(5)]
     await site.cause_need_for("undo of a deletion")
@@ -153,6 +158,7 @@ async def test_an_undo_after_a_restore_names_the_copies_that_have_left(site):
     assert "Missing: 2 messages (copied by an earlier" in (await site.repair("undo of a deletion")).out
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("target", ["jobs", "eu"])
 @pytest.mark.parametrize("has_messages", [False, True])
 async def test_an_undo_gives_no_retention_to_the_messages_that_its_target_has(site, target, has_messages):
@@ -171,6 +177,7 @@ async def test_an_undo_gives_no_retention_to_the_messages_that_its_target_has(si
     assert count(report, "setting") == has_messages
 
 
+@pytest.mark.sweep
 async def test_an_undo_gives_no_retention_to_the_dead_letters_of_its_target(site):
     await site.client.define_queue("jobs", {"retention_seconds": 20})
     await site.send()

@@ -106,6 +106,7 @@ async def test_operations_are_logged_on_nodes_without_tokens(serve: Serve, lines
     assert (line["token"], line["token_name"], line["namespace"]) == ("-", "-", "team")
 
 
+@pytest.mark.sweep
 async def test_what_operators_do_is_logged_and_nothing_else(client: Client, lines: Lines) -> None:
     headers = bearer(client, *ALL, namespace="*")
     for route in ROUTES:

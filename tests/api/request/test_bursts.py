@@ -2,6 +2,7 @@
 
 import asyncio
 
+import pytest
 from structlog.testing import capture_logs
 
 from raftq.api.state.loop_throttle import CALLS_MAX
@@ -22,6 +23,7 @@ async def largest_step(polls, goal):
     return largest
 
 
+@pytest.mark.sweep
 async def test_a_burst_of_long_polls_begins_and_ends_in_steps(client, connect):
     await client("PUT", "/v1/queues/jobs", {})
     shared = client.node.api.shared

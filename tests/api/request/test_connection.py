@@ -381,6 +381,7 @@ async def test_a_body_has_a_time_limit_however_often_a_part_arrives(serve: Serve
     assert await raw.rest() == b""
 
 
+@pytest.mark.sweep
 async def test_the_rest_of_a_refused_body_is_read_for_a_while(serve: Serve, connect: Connect) -> None:
     client = await serve(Limits(linger_seconds=0.1))
     raw = await connect(client)
@@ -409,6 +410,7 @@ needs_user_timeout = pytest.mark.skipif(
 )
 
 
+@pytest.mark.sweep
 @needs_user_timeout
 @pytest.mark.parametrize("last", [b"", b"Connection: close\r\n"])
 async def test_a_client_that_does_not_read_its_response_is_cut(serve: Serve, last: bytes) -> None:
@@ -469,6 +471,7 @@ async def test_responses_that_are_not_read_do_not_pile_up(client: Client) -> Non
     raw.writer.close()
 
 
+@pytest.mark.sweep
 async def test_requests_behind_one_that_waits_are_not_all_read(client: Client, connect: Connect) -> None:
     await client("PUT", "/v1/queues/jobs", {})
     raw = await connect(client)
@@ -577,12 +580,14 @@ async def test_a_busy_node_begins_the_handshakes_of_its_budget_in_one_iteration(
         await until(lambda: node.api.shared.counters.connections == 8)
 
 
+@pytest.mark.sweep
 async def test_many_clients_can_begin_tls_at_once(secure: Secure) -> None:
     _, connect = await secure(Limits())
     raws = await asyncio.gather(*(connect(tls=True) for _ in range(30)))
     assert [(await raw.ask(GET)).status for raw in raws] == [200] * 30
 
 
+@pytest.mark.sweep
 async def test_clients_that_leave_are_no_work_for_the_garbage_collector(client: Client, connect: Connect) -> None:
     """When thousands of clients disconnect at once, garbage collection would pause the leader beyond the election
     timeout.

@@ -33,6 +33,7 @@ async def send_in_pieces(raw, data, rng):
             await asyncio.sleep(0)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("status", [307, 401])
 @pytest.mark.parametrize("size", [100, 200_000], ids=["fast parser", "aiohttp"])
 async def test_a_valid_request_after_an_early_response_is_stored(client, connect, status, size):

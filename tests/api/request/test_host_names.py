@@ -17,6 +17,7 @@ LABELS = st.lists(st.sampled_from(["localhost", "local", "internal", "test", "12
 ENDINGS = st.sampled_from(["", ".", ":", ":80", ".:7701"])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "host",
     [
@@ -52,6 +53,7 @@ async def test_a_node_on_all_addresses_serves_any_name() -> None:
     assert reply.status == 200
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("line", "headers"),
     [
@@ -81,6 +83,7 @@ async def test_an_aws_client_gets_the_refusal_in_its_own_format(client: Client) 
         assert "<Code>AccessDenied" in await response.text()
 
 
+@pytest.mark.sweep
 @given(LABELS, st.sampled_from(["org", "COM", "localhosts", "xn--p1ai"]), ENDINGS)
 def test_only_the_last_label_makes_a_name_local(labels: list[str], domain: str, ending: str) -> None:
     name = ".".join([*labels, domain])

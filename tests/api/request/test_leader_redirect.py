@@ -41,6 +41,7 @@ async def test_a_follower_answers_some_requests_itself(pair: tuple[Client, Clien
         assert (await follower("GET", path)).status == 200, path
 
 
+@pytest.mark.sweep
 async def test_a_follower_proxies_for_clients_that_cannot_follow_redirects(pair: tuple[Client, Client]) -> None:
     follower, leader = pair
     for headers in (PROXY, {"Authorization": "Bearer x"}):
@@ -117,6 +118,7 @@ async def test_a_client_that_leaves_a_follower_leases_nothing(pair: tuple[Client
     await until(lambda: not follower.node.api.shared.waiters.waiting())
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("wish", ["", "redirect", "Proxy", "{}"])
 async def test_an_unknown_value_of_raftq_forward_is_refused(pair: tuple[Client, Client], wish: str) -> None:
     for client in pair:
@@ -163,6 +165,7 @@ async def test_a_follower_serves_a_client_that_a_redirect_would_lead_back(pair, 
     assert (await follower("POST", MESSAGES, {"body": 1}, headers={"Host": "10.0.0.9:7701"})).status == 201
 
 
+@pytest.mark.sweep
 async def test_no_route_redirects_a_client_to_where_it_is(pair):
     follower, _ = pair
     follower.node.api_url = follower.node.url_of_leader = follower.node.url

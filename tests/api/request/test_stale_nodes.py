@@ -78,6 +78,7 @@ async def test_a_stream_that_was_opened_before_an_upgrade_keeps_results(
     assert (await client("GET", f"{JOBS}/messages/{message_id}?wait=0")).json["result"] == 42
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("method", "path", "body"),
     [
@@ -252,6 +253,7 @@ async def test_a_grant_covers_new_partitions_in_operations(
             assert reply.status == status, reply
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("way", ["enqueue", "batch", "transaction", "stream", "messages/redrive", "redrive"])
 async def test_a_grant_covers_new_partitions_as_targets(leader: Client, follower: Client, lag: Lag, way: str) -> None:
     await leader.enqueue("a")

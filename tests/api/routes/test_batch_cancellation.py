@@ -122,6 +122,7 @@ async def test_a_bad_request_cancels_nothing(client: Client) -> None:
     assert (await client("GET", BATCH)).json["cancelled_by"] is None
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("scope", "message_status", "batch_status"),
     [("cancel", 200, 200), ("admin", 403, 200), ("consume", 200, 403), ("produce", 403, 403), ("read", 403, 403)],
@@ -139,6 +140,7 @@ async def test_who_may_cancel(serve: Serve, scope: str, message_status: int, bat
     assert batch_status == 403 or reply.json["batch"]["cancelled_by"] == "tests"
 
 
+@pytest.mark.sweep
 async def test_the_scope_cancel_permits_no_other_route(serve: Serve) -> None:
     client = await guarded(serve)
     headers = bearer(client, "cancel:*", namespace="*")

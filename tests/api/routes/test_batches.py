@@ -123,6 +123,7 @@ async def test_a_part_adds_parts_in_its_transaction(client: Client) -> None:
     ]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("body", "status", "text"),
     [
@@ -152,6 +153,7 @@ async def test_all_messages_of_a_request_count_towards_the_limit_of_what_follows
     assert (await client("POST", "/v1/transactions", {"operations": operations})).status == 413
 
 
+@pytest.mark.sweep
 async def test_a_stream_takes_any_number_of_messages_that_are_followed_by_others(client: Client) -> None:
     async with client.session.ws_connect(f"{client.node.url}/v1/stream", protocols=["raftq.v1.json"]) as stream:
         message = {"op": "enqueue", "queue": "jobs", "body": 1, "then": chain(50)}

@@ -67,6 +67,7 @@ async def test_a_node_is_added_as_a_learner_and_removed(client: Client) -> None:
     assert "there are n1" in reply.json["detail"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("given", "field"),
     [

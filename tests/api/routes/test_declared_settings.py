@@ -82,6 +82,7 @@ async def test_what_a_worker_without_admin_needs_cannot_be_removed(client: Clien
     assert (await client("PATCH", QUEUE, {"rate_limit": 70}, headers=operator)).json["rate_limit"] == 70
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("queue", "declared", "cause"),
     [
@@ -103,6 +104,7 @@ async def test_a_conflict_with_the_queues_settings_needs_a_person(
     assert cause in state["obstacle"]["detail"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("method", ["PUT", "PATCH"])
 @pytest.mark.parametrize("name", ["strict_order", "fair"])
 async def test_a_declared_switch_stays_on_until_its_workers_have_gone(client: Client, method: str, name: str) -> None:

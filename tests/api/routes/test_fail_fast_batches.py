@@ -33,6 +33,7 @@ async def test_a_failure_in_a_partition_names_the_whole_queue(client: Client) ->
     assert (refused.status, refused.json["batch_cancelled"]) == (409, True)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("grant", "hidden"),
     [

@@ -46,6 +46,7 @@ async def test_the_refusal_names_the_dead_letter_queue_and_advises_nothing_that_
     assert ("purge" in detail, "redrive" in detail) == (False, False)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", REQUESTS)
 @pytest.mark.parametrize(("grant", "passes"), [("admin:jobs", False), ("read:*", False), ("consume:other", True)])
 async def test_only_a_token_that_may_consume_can_send_for_a_job(
@@ -65,6 +66,7 @@ async def test_no_attribute_lets_a_producer_pass(client: Client, attributes: dic
     assert (await client("POST", f"{QUEUE}/messages", {"body": 1, "attributes": attributes})).status == 429
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", REQUESTS)
 async def test_a_jobs_repeated_request_stores_one_message_even_if_the_queue_has_opened(
     client: Client, name: str

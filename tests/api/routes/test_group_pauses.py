@@ -39,6 +39,7 @@ async def test_an_operator_pauses_and_resumes_a_group_in_all_partitions(client: 
     ]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("limit", "route", "body", "field"),
     [

@@ -135,6 +135,7 @@ async def test_timings_survive_a_purge_but_not_a_deletion(client: Client) -> Non
     assert await timings(client) == (None, None)
 
 
+@pytest.mark.sweep
 async def test_sampled_jobs_weigh_as_much_as_the_first_jobs_of_a_minute(client: Client) -> None:
     await client.enqueue(*range(300))
     messages = await client.lease(max=300)
@@ -156,6 +157,7 @@ async def test_queues_beyond_the_memory_limit_count_only_in_the_sum(
     assert await timings(client, "/v1/stats") == ([0.01, 0.02], [0.01, 0.02])
 
 
+@pytest.mark.sweep
 @pytest.mark.plants_defects
 async def test_a_bug_in_the_measurement_does_not_fail_the_job(client: Client) -> None:
     with patch.object(job_timings, "_spread", side_effect=KeyError("bug")):

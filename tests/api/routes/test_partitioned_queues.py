@@ -250,6 +250,7 @@ async def test_a_repeated_lease_returns_no_newer_messages(four: Client) -> None:
     assert await ready(four) == [1] * COUNT
 
 
+@pytest.mark.sweep
 async def test_each_partition_wakes_a_lease_that_waits_for_the_name(four: Client) -> None:
     waiting = [asyncio.ensure_future(four.lease("jobs", max=1, wait_seconds=30)) for _ in range(COUNT)]
     await asyncio.sleep(0.05)

@@ -60,6 +60,7 @@ async def test_a_message_is_deleted_by_its_id(client: Client) -> None:
     assert [message["body"] for message in await client.lease(max=10)] == ["c"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("id_", ["x", "1-0", "9-0-1", "1-0-99", "1-10-1", "1-0-0", "1-0--1", "1-0-9223372036854775807"])
 async def test_unknown_message_ids_get_404(client: Client, id_: str) -> None:
     await client.enqueue("a")
@@ -134,6 +135,7 @@ async def test_a_purge_deletes_the_record_of_a_redrive(client: Client) -> None:
     assert await client.lease(max=10) == []
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("given", "field"),
     [

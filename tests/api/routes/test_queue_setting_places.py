@@ -50,6 +50,7 @@ ALL_SETTINGS -= {
 }  # only accepted, so that a response can be sent back
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("setting", sorted(ALL_SETTINGS))
 def test_a_setting_is_in_every_place(setting: str) -> None:
     missing = [place for place, names in SETTING_PLACES.items() if setting not in names]

@@ -90,6 +90,7 @@ async def test_if_missing_leaves_an_existing_queue_unchanged(client: Client) -> 
     assert (await client("PUT", "/v1/queues/jobs?if_missing=perhaps")).json["field"] == "query.if_missing"
 
 
+@pytest.mark.sweep
 async def test_every_setting_can_be_set_kept_and_reset(client: Client) -> None:
     """A setting that is left out gets its default with PUT, and stays with PATCH. null means the default."""
     put = await client("PUT", "/v1/queues/jobs", ALL)
@@ -116,6 +117,7 @@ async def test_a_queue_is_fair_only_without_partitions(client: Client) -> None:
     assert (await client("GET", "/v1/queues/jobs")).json["fair"] is True
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("given", "field"),
     [
@@ -143,6 +145,7 @@ async def test_valid_names_are_accepted(client: Client, name: str) -> None:
     assert (await client("PUT", f"/v1/queues/{name}")).status == 201
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "name", ["", "x" * 129, "a%20b", "a%2Fb", "%2e", "%2E%2e", "a%00", "%C3%A9", "%zz", "a:b", "%25"]
 )
@@ -189,6 +192,7 @@ async def test_stats_of_a_queue_and_of_all(client: Client) -> None:
     assert (await client("GET", "/v1/queues/none/stats")).status == 404
 
 
+@pytest.mark.sweep
 async def test_the_sums_cover_many_queues(client: Client) -> None:
     for number in range(250):
         await client.enqueue(1, queue=f"q{number}")

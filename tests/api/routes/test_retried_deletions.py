@@ -43,6 +43,7 @@ def state_of(client):
     }
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", CALLS)
 async def test_a_retry_of_the_client_leaves_a_namesake_alone(client, monkeypatch, name):
     await create_all(client)

@@ -26,6 +26,7 @@ def stored(client):
     return sum(view.message_count(key) for key in keys if view.settings(key))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("first", TARGETS)
 @pytest.mark.parametrize("second", TARGETS)
 async def test_a_retried_run_is_not_sent_to_the_new_target(client, first, second):

@@ -39,6 +39,7 @@ def transact(client, verb, receipts, request_id="same", body=1):
     return post(client, "/v1/transactions", request_id, operations=operations)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(10))
 async def test_done_is_true_however_request_ids_collide(client, seed):
     rng = Random(seed)

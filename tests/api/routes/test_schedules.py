@@ -66,6 +66,7 @@ async def test_each_tick_enqueues_a_message(client: Client) -> None:
     assert (found["ticks"], found["skipped"]) == (4, 8), "one tick for the nine missed ones, and one on time"
 
 
+@pytest.mark.sweep
 async def test_the_message_of_a_tick_is_delivered_like_any_other(client: Client) -> None:
     await put(client)
     client.replica.later(60)
@@ -209,6 +210,7 @@ async def test_schedules_are_listed(client: Client) -> None:
     assert ([one["name"] for one in rest["schedules"]], rest["cursor"]) == (["a2", "b"], None)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("fields", "field", "detail"),
     [

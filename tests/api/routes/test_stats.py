@@ -97,6 +97,7 @@ async def test_health_without_queues_is_one_line(client: Client) -> None:
     assert (head.status, head.data) == (200, b"")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("query", ["queues=perhaps", "limit=0", "limit=501", "prefix=a/b", "colour=1"])
 async def test_bad_queries_for_health(client: Client, query: str) -> None:
     reply = await client("GET", f"/healthz?{query}")

@@ -112,6 +112,7 @@ async def test_advice_for_a_partition_names_the_queue_that_can_be_changed(
         assert f"`raftq queues {command}" in cause["help"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("way", ["route", "transaction", "stream"])
 @pytest.mark.parametrize(
     ("names", "partitions", "is_paused"),

@@ -86,6 +86,7 @@ async def test_a_token_expires_after_its_time(client: Client, cluster: dict[str,
     assert (await client("GET", "/v1/cluster", headers=headers)).status == 401
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("fields", "field"),
     [
@@ -122,6 +123,7 @@ async def test_a_problem_names_the_wrong_field_of_a_token(
     assert not [one for one in client.replica.stale().tokens(9)[0] if one.name != "tests"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("names", ["*", "a", ".*", "..a", "x" * 127 + "*", "x" * 128, "A-z_0.9"])
 async def test_names_of_grants(client: Client, cluster: dict[str, str], names: str) -> None:
     grants = [{"scope": "admin", "names": names}]
@@ -155,6 +157,7 @@ async def test_a_follower_passes_the_creation_of_a_token_on(serve: Serve) -> Non
     assert leader.replica.stale().token(reply.json["id"]) is not None
 
 
+@pytest.mark.sweep
 async def test_no_log_error_or_metric_shows_a_secret(client: Client, cluster: dict[str, str]) -> None:
     """Not even when a client writes the token into a path or a wrong header."""
     with capture_logs() as logs:

@@ -119,6 +119,7 @@ async def test_removing_a_queue_removes_its_subscriptions(news: Client) -> None:
     assert [one["queue"] for one in (await news("GET", f"{TOPIC}/subscriptions")).json["subscriptions"]] == ["red"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("method", "path"),
     [
@@ -138,6 +139,7 @@ async def test_an_unknown_topic_is_404(client: Client, method: str, path: str) -
     assert reply.json["detail"] == "There is no topic news: create it with PUT /v1/topics/news."
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("given", "field"),
     [

@@ -107,6 +107,7 @@ async def test_a_transaction_in_msgpack(client: Client) -> None:
     assert (message["body"], message["encoding"], message["attributes"]) == ("AP8=", "base64", {"a": 1})
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("operation", "field"),
     [

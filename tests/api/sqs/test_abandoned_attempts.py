@@ -64,6 +64,7 @@ async def test_a_late_receive_does_not_release_the_messages_of_its_retry(client:
     assert await receive(client, name) == []
 
 
+@pytest.mark.sweep
 @QUEUES
 @pytest.mark.parametrize("is_release_first", [False, True])
 async def test_a_release_that_races_with_the_retry_leaves_one_holder(client, monkeypatch, name, is_release_first):

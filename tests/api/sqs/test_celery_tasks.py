@@ -22,6 +22,7 @@ def task(**headers):
     return json.dumps({"body": "", "headers": {"task": "job", "parent_id": None, "retries": 0} | headers})
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("encode", [str, lambda text: base64.b64encode(text.encode()).decode()])
 @pytest.mark.parametrize("headers", [{"retries": 1}, {"parent_id": "running"}])
 def test_a_retry_and_a_next_step_pass(sqs, queue, headers, encode):

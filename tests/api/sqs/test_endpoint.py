@@ -30,6 +30,7 @@ def test_every_operation_of_the_service_model_is_there() -> None:
     assert set(MODEL.operation_names) == OPERATIONS.keys()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", sorted(OPERATIONS))
 def test_requests_and_answers_have_the_fields_of_the_service_model(name: str) -> None:
     operation = MODEL.operation_model(name)

@@ -35,6 +35,7 @@ def test_a_message_that_is_given_back_returns_before_the_others(served: Served, 
     assert bodies(receive(sqs, fifo)) == ["a1", "a2", "a3"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("extended", [0, 1, 2])
 def test_messages_before_an_invisible_one_are_received(served: Served, sqs: Any, fifo: str, extended: int) -> None:
     found = receive(sqs, fifo, VisibilityTimeout=1)
@@ -85,6 +86,7 @@ def waits(served: Served, count: int) -> None:
     wait_until(lambda: served.do(waiting) == count, 10, f"{count} leases to wait")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_fifo", [False, True])
 def test_a_message_that_is_given_back_comes_after_others_that_wait(sqs: Any, is_fifo: bool) -> None:
     """In a FIFO queue, its group does."""

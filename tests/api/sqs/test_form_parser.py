@@ -14,6 +14,7 @@ NAMES = ["Message", "Subject", "Mess%61geBody", "QueueUrl"]
 PIECES = ["%E3%81%82", "%E3", "%", "%4", "%zz", "%25", "+", "=", "a", "é", "%26", "%F0%9F%98%80"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("step_bytes", [4, 5, 16, 4096])
 def test_the_steps_do_not_change_the_result(monkeypatch, step_bytes):
     monkeypatch.setattr(form_parser, "STEP_BYTES", step_bytes)
@@ -32,6 +33,7 @@ def test_bytes_that_are_not_utf_8_are_refused(padding):
         run_at_once(new_form().parse(b"Message=\xff" + b"a" * padding))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "data",
     [b"Message=" + b"%E3%81%82" * 25_000, b"".join(b"n%d.a.b&" % n for n in range(20_000)), b"Tag.1." * 40_000],

@@ -80,6 +80,7 @@ def test_a_batch_has_at_most_one_mebibyte(sqs, queue):
     )
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("operation", ["send_message_batch", "delete_message_batch", "change_message_visibility_batch"])
 def test_a_batch_has_up_to_ten_entries_with_distinct_ids(sqs, queue, operation):
     field = "MessageBody" if operation.startswith("send") else "ReceiptHandle"
@@ -111,6 +112,7 @@ def test_one_entry_without_its_ids_refuses_a_whole_fifo_batch(sqs, fifo):
     assert receive(sqs, fifo) == []
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("name", "lowest", "highest", "reason"),
     [

@@ -21,6 +21,7 @@ def dead(sqs):
     return dead
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("release", ["current", "0.3"])
 def test_a_cancelled_task_leaves_the_other_messages(served, sqs, dead, release):
     now = served.node.replica.clock_ms
@@ -71,6 +72,7 @@ def test_a_refusal_names_its_parameter(sqs):
     assert error_of(sqs.cancel_message_move_task, TaskHandle="any") == expected
 
 
+@pytest.mark.sweep
 def test_a_task_needs_admin_for_its_source_and_produce_for_its_destination(served):
     served.node.tokens_required = True
     allowed, consumer, admin, stranger = (

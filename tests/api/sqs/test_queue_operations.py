@@ -47,6 +47,7 @@ def test_attributes_read_back_as_they_were_set(served: Served, sqs: Any) -> None
     assert (settings["lease_seconds"], settings["delay_seconds"], settings["retention_seconds"]) == (7, 5, 86400)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("forwarded", "scheme"),
     [
@@ -76,6 +77,7 @@ def test_creating_a_queue_again_needs_the_same_attributes(sqs: Any) -> None:
     assert attributes(sqs, first["QueueUrl"], "VisibilityTimeout") == {"VisibilityTimeout": "9"}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("name", "given", "code"),
     [

@@ -32,6 +32,7 @@ async def stored(client):
     return bodies
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(12))
 async def test_each_confirmed_send_of_forked_processes_is_stored(client, seed):
     """Requests and responses get lost, and lost requests arrive at the end."""
@@ -54,6 +55,7 @@ async def test_each_confirmed_send_of_forked_processes_is_stored(client, seed):
     assert Counter(await stored(client)) == Counter(confirmed)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("attempts", "statuses", "count"),
     [

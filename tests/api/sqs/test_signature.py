@@ -48,6 +48,7 @@ def test_a_token_of_a_namespace_has_an_account_of_its_own(guarded: Served) -> No
     assert refused(shop.purge_queue, QueueUrl=f"{guarded.url}/000000000000/jobs") == "AccessDenied"
 
 
+@pytest.mark.sweep
 def test_who_has_no_valid_key_is_refused(guarded: Served) -> None:
     key, secret = keys(guarded, *ALL)
     cases: dict[str, Any] = {
@@ -123,6 +124,7 @@ def test_a_page_of_another_site_cannot_change_queues_without_tokens(served: Serv
     assert urllib3.request("GET", made_up).status == 200
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("scope", ["produce", "consume"])
 def test_each_operation_on_messages_needs_exactly_its_scope(guarded: Served, scope: str) -> None:
     admin, client = guarded.client(keys=keys(guarded, *ALL)), guarded.client(keys=keys(guarded, f"{scope}:jobs"))

@@ -38,6 +38,7 @@ async def test_each_message_returns_after_its_own_visibility_timeout(client, nam
         client.replica.later(210)
 
 
+@pytest.mark.sweep
 @QUEUES
 @pytest.mark.parametrize(("seconds", "status"), [(-1, 400), (0, 200), (43_200, 200), (43_201, 400)])
 async def test_a_visibility_timeout_is_at_most_twelve_hours(client, name, seconds, status):
@@ -45,6 +46,7 @@ async def test_a_visibility_timeout_is_at_most_twelve_hours(client, name, second
     assert (await call(client, "ReceiveMessage", name, VisibilityTimeout=seconds)).status == status
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("position", [0, 119, 120, 121, 127])
 async def test_each_character_of_a_long_attempt_id_distinguishes_receives(client, position):
     await send(client, "jobs.fifo", "ab")

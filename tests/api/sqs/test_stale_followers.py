@@ -28,6 +28,7 @@ def follower(served: Served) -> Iterator[Follower]:
     served.do(node.api.stop)
 
 
+@pytest.mark.sweep
 def test_a_follower_takes_a_message_that_a_raised_limit_allows(sqs: Any, sns: Any, follower: Follower) -> None:
     small = {"MaximumMessageSize": "1024"}
     queue = sqs.create_queue(QueueName="jobs", Attributes=small)["QueueUrl"]
@@ -81,6 +82,7 @@ def test_an_empty_follower_keeps_the_attributes_of_a_new_topic(sns: Any, followe
     assert sns.get_topic_attributes(TopicArn=topic)["Attributes"]["DisplayName"] == "News"
 
 
+@pytest.mark.sweep
 def test_an_empty_follower_publishes_to_filters_on_arrays(sqs: Any, sns: Any, topic: str, follower: Follower) -> None:
     queue = sqs.create_queue(QueueName="jobs")["QueueUrl"]
     arn = sqs.get_queue_attributes(QueueUrl=queue, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]

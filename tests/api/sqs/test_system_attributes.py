@@ -70,6 +70,7 @@ def test_a_message_without_a_trace_inherits_the_trace_of_its_request(sqs, send):
     assert [each["Attributes"]["AWSTraceHeader"] for each in receive(sqs, queue)] == ["Root=request", "Root=own"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("scope", "kept"), [("queue", ["a1", "a2"]), ("messageGroup", ["a1", "a2", "b1"])])
 def test_a_dedup_id_counts_within_its_scope(sqs, send, scope, kept):
     queue = sqs.create_queue(QueueName="jobs.fifo", Attributes=FIFO | {"DeduplicationScope": scope})["QueueUrl"]

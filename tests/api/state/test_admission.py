@@ -155,6 +155,7 @@ async def status_of(client: Client, method: str, path: str, json: Any = None) ->
     return (await client(method, f"/v1/queues/jobs/{path}", json)).status
 
 
+@pytest.mark.sweep
 async def test_leases_count_with_the_next_messages_before_they_are_proposed(serve: Serve) -> None:
     client = await serve(Limits(held_bytes=15 * MIB // 2))
     held_bytes, replica = client.node.api.shared.admission.held_bytes, client.node.replica
@@ -193,6 +194,7 @@ async def test_parallel_leases_of_large_messages_count_although_each_asks_for_ma
     assert await client.lease(max=1000), "a client that has read its answers gets more"
 
 
+@pytest.mark.sweep
 async def test_a_lease_gets_the_messages_for_which_there_is_memory(serve: Serve) -> None:
     client = await serve(Limits(held_bytes=8 * MIB))
     held_bytes = client.node.api.shared.admission.held_bytes
@@ -241,6 +243,7 @@ async def test_reads_of_large_messages_count_as_well(serve: Serve) -> None:
         assert held_bytes.used == 0
 
 
+@pytest.mark.sweep
 async def test_messages_on_a_stream_that_nobody_reads_count_as_well(serve: Serve) -> None:
     client = await serve(Limits(held_bytes=12 * MIB))
     held_bytes = client.node.api.shared.admission.held_bytes

@@ -85,6 +85,7 @@ def fill_all(client: Client) -> None:
         )
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "path",
     [
@@ -190,6 +191,7 @@ async def test_a_shared_scrape_continues_for_the_remaining_client(client: Client
     assert sum(looks) == 60
 
 
+@pytest.mark.sweep
 async def test_a_search_for_causes_goes_on_where_its_last_client_left(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

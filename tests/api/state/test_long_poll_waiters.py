@@ -129,6 +129,7 @@ async def test_a_waiter_for_a_group_is_woken_on_its_node(nodes):
     assert await served([poll]) == ["a"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(5))
 async def test_no_message_stays_while_a_lease_waits(nodes, seed):
     """Consumers come and go on all nodes, and messages come in bursts."""
@@ -204,6 +205,7 @@ async def test_early_leases_take_no_turn_from_the_waiters_of_other_nodes(nodes):
         assert await served([poll]) == [body]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("settings", "message"),
     [

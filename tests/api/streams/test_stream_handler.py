@@ -194,6 +194,7 @@ async def test_a_waiting_lease_does_not_block_other_operations(client: Client, c
 # Decoding
 
 
+@pytest.mark.sweep
 @given(st.binary(max_size=200))
 def test_any_bytes_are_decoded_or_refused(data: bytes) -> None:
     for form in FORMATS.values():
@@ -219,6 +220,7 @@ def test_each_operation_of_a_frame_is_decoded_or_refused(operations: list[dict[s
         assert len(found) == len(operations)
 
 
+@pytest.mark.sweep
 async def test_nearly_valid_operations_are_all_answered(client: Client, either: Open) -> None:
     stream = await either(client)
     dice = random.Random(3)
@@ -449,6 +451,7 @@ def leasing(client: Client, error: ReplicaError | None) -> list[float]:
     return tried
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("error", [Overloaded(), OutcomeUnknown(), NotLeader("n2")])
 async def test_a_subscription_survives_temporary_errors(client: Client, connect: Open, error: ReplicaError) -> None:
     """A busy node (429), an unknown outcome or a lost connection to the leader does not end a subscription; a deleted
@@ -557,6 +560,7 @@ async def test_frames_wait_while_too_many_operations_are_in_flight(client: Clien
     assert connection.in_flight == 0  # type: ignore[attr-defined]
 
 
+@pytest.mark.sweep
 async def test_a_client_that_does_not_read_blocks_only_itself(serve: Serve, connect: Open) -> None:
     client = await serve()
     await client.enqueue(*["x" * 100_000] * 60)

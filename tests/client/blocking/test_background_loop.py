@@ -34,6 +34,7 @@ def loop() -> Iterator[BackgroundLoop]:
     loop.stop(nothing)
 
 
+@pytest.mark.sweep
 def test_a_call_can_interrupt_another_one_at_every_line() -> None:
     """Signal handlers and destructors interrupt a call like this, also while the first one starts the thread. Python
     lets no other thread begin while it starts one itself."""

@@ -125,6 +125,7 @@ def test_a_tasks_aenqueue_does_not_wake_the_clients_thread(site, monkeypatch):
     assert site.stored()[-1].id == job.id
 
 
+@pytest.mark.sweep
 def test_lone_and_gathered_calls_keep_their_order_and_a_burst_shares_a_request(site, program):
     async def enqueue():
         await asyncio.gather(*[program.queue.enqueue(number) for number in range(20)])
@@ -157,6 +158,7 @@ def test_a_silent_node_ends_in_an_unknown_outcome(site, program, monkeypatch):
     assert len(site.direct) == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("wait_seconds", [90, 0], ids=["prompt", "adopted"])
 def test_a_cancellation_at_any_time_keeps_later_messages_behind_its_retry(site, program, monkeypatch, wait_seconds):
     monkeypatch.setattr(direct_attempt, "WAIT_SECONDS", wait_seconds)
@@ -231,6 +233,7 @@ def test_a_success_counts_if_another_thread_adopts_its_call_after_the_timeout(si
     assert other.finish(task).id == site.stored()[0].id
 
 
+@pytest.mark.sweep
 def test_close_waits_for_the_retry_of_an_unfinished_call(site, program):
     async def fail_after_adoption(_forward):
         await until(lambda: not program.client._producer._direct_calls)
@@ -242,6 +245,7 @@ def test_close_waits_for_the_retry_of_an_unfinished_call(site, program):
     assert [message.id for message in site.stored()] == [program.finish(task).id]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_exit", [False, True])
 def test_a_call_gets_its_result_if_the_clients_loop_has_stopped_meanwhile(
     site, other, short_wait, is_exit, monkeypatch
@@ -279,6 +283,7 @@ def test_the_end_of_asyncio_run_leaves_no_task_of_an_unfinished_call(site, progr
     assert (task.cancelled(), asyncio.all_tasks(loop), caplog.messages) == (True, set(), [])
 
 
+@pytest.mark.sweep
 def test_the_clean_up_after_a_cancelled_call_spares_a_call_that_is_still_awaited(site, own):
     async def enqueue_during_clean_up():
         later = asyncio.create_task(own.queue.enqueue("bob"))
@@ -294,6 +299,7 @@ def test_the_clean_up_after_a_cancelled_call_spares_a_call_that_is_still_awaited
     assert site.bodies() == ["ada", "bob"]
 
 
+@pytest.mark.sweep
 def test_a_call_that_a_closed_loop_has_abandoned_stays_before_later_messages(site, other):
     hold_response(site, http_response(502)).set()
     loop = type(other.runner.get_loop())()
@@ -307,6 +313,7 @@ def test_a_call_that_a_closed_loop_has_abandoned_stays_before_later_messages(sit
     assert (site.bodies(), len(site.direct)) == (["ada", "bob"], 1)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("obstacle", ["no descriptor", "no polling"])
 def test_the_clients_loop_reads_the_response_if_the_task_cannot_poll(site, program, monkeypatch, obstacle):
     def enter_with_obstacle(wait):
@@ -330,6 +337,7 @@ def test_without_an_event_loop_of_asyncio_nothing_is_sent(site):
     assert site.direct == []
 
 
+@pytest.mark.sweep
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_a_forked_child_does_not_keep_the_connection_of_an_unfinished_call(site, other):
     task = other.begin("ada")

@@ -107,6 +107,7 @@ def test_the_event_loop_sends_what_the_socket_did_not_take(site, monkeypatch):
     assert (site.bodies(), len(site.requests), len(site.direct)) == (["ada"], 1, 1)
 
 
+@pytest.mark.sweep
 def test_the_retry_of_a_lost_response_revokes_the_direct_attempt(site):
     async def lose(forward):
         await forward()
@@ -146,6 +147,7 @@ FOREIGN_RESPONSES = {
 }
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_forwarded", [False, True])
 @pytest.mark.parametrize("name", FOREIGN_RESPONSES)
 def test_a_foreign_response_has_the_same_outcome_as_in_the_event_loop(site, monkeypatch, name, is_forwarded):
@@ -373,6 +375,7 @@ class Reversing:
     decode = encode
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "options",
     [

@@ -41,6 +41,7 @@ async def test_a_message_from_enqueue_to_ack(node: Node) -> None:
     await asyncio.to_thread(program)
 
 
+@pytest.mark.sweep
 async def test_consuming(node: Node) -> None:
     def program() -> None:
         with Client(node.url) as client:
@@ -65,6 +66,7 @@ async def test_consuming(node: Node) -> None:
     await asyncio.to_thread(program)
 
 
+@pytest.mark.sweep
 async def test_many_threads_share_requests(node: Node) -> None:
     def program() -> None:
         with Client(node.url) as client, ThreadPoolExecutor(20) as threads:
@@ -110,6 +112,7 @@ async def test_closing_ends_the_thread_and_the_client(node: Node) -> None:
     await asyncio.to_thread(program)
 
 
+@pytest.mark.sweep
 async def test_a_client_that_is_dropped_ends_its_thread(node: Node) -> None:
     def program() -> None:
         others = threads_of_clients(())

@@ -68,6 +68,7 @@ WRITES = {
 }
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("write", WRITES)
 async def test_after_a_call_has_returned_its_earlier_attempts_have_no_effect(node, client, write):
     node.delays = 2

@@ -27,6 +27,7 @@ async def in_a_thread(program):
     return await asyncio.wait_for(asyncio.to_thread(program), 90)
 
 
+@pytest.mark.sweep
 async def test_a_client_works_in_one_event_loop_after_another(node, monkeypatch):
     # The client extends the lease a few milliseconds after it began, and has nearly all of it for that.
     monkeypatch.setattr(leases, "CHECKS_PER_LEASE", 6000)
@@ -167,6 +168,7 @@ async def test_closing_the_client_ends_a_call_of_another_thread(node):
     await waiting
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("loop_is_there", [False, True])
 async def test_the_first_call_raises_when_no_file_descriptor_is_left(node, loop_is_there):
     """The program is a separate process, since it lowers its limit of open files."""

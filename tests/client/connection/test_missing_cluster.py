@@ -71,6 +71,7 @@ async def test_an_election_is_silent(nodes, caplog):
     assert caplog.messages == []
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("down_seconds", "warnings"), [(0.5, 0), (10, 1)])
 @virtual
 async def test_a_restart_of_all_nodes_is_reported_at_most_once_and_without_advice(
@@ -103,6 +104,7 @@ async def test_a_call_says_early_what_it_waits_for_and_still_waits_for_its_timeo
     assert "secret" not in warning
 
 
+@pytest.mark.sweep
 @given(starts=st.lists(st.integers(0, 100), min_size=1, max_size=4))
 def test_a_program_advises_once_however_many_clients_and_calls_it_has(starts):
     nodes = Nodes()

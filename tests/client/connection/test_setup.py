@@ -22,6 +22,7 @@ from tests.client.fake_nodes import running
 from tests.replication.certificates import Authority
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("injected", ["before", "after"])
 @pytest.mark.parametrize("trusted", ["the node's CA", "another CA", "the system"])
 async def test_truststore_neither_breaks_nor_widens_the_trust(tmp_path, monkeypatch, injected, trusted):

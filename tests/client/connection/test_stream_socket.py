@@ -77,6 +77,7 @@ async def test_a_refused_stream_is_not_repeated():
     assert nodes.urls == [A]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("timeout_seconds", [0.5, 30])
 @pytest.mark.parametrize(
     "outcome",

@@ -113,6 +113,7 @@ async def test_lease_reports_the_ack_and_the_next_message(client, network, fault
     assert len({body["request_id"] for _, body in network.requests[network.verbs.index("both") :]}) == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("status", "kind"), [(404, NotFound), (429, Busy), (503, Unavailable)])
 @with_jobs
 async def test_the_error_of_a_failed_lease_has_the_results_of_the_ack(client, network, status, kind) -> None:
@@ -155,6 +156,7 @@ async def work(client: AsyncClient, stop_after: int = JOBS, **options: Any) -> N
     await worker.run(signals=False)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("faults", [[], [lost, lost], [only_acked(429)], [only_acked(409)]])
 @with_jobs
 async def test_a_worker_acks_each_job_with_its_next_lease_and_the_last_one_alone(client, network, faults) -> None:
@@ -192,6 +194,7 @@ async def test_a_worker_that_stops_during_the_request_confirms_the_ack_and_relea
     assert await counts(client) == (JOBS - 1, 0, 1)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("queues", [("limited.0", "limited.1"), ("limited", "limited")])
 @with_jobs
 async def test_workers_take_turns_under_max_leased(client, network, queues) -> None:

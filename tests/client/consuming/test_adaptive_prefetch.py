@@ -32,6 +32,7 @@ async def consuming(queue: MemoryClient) -> AsyncIterator[None]:
         await asyncio.gather(*acks)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("latency", [0.002, 0.15, 0.4])
 def test_short_jobs_do_not_wait_for_slow_lease_requests(monkeypatch: pytest.MonkeyPatch, latency: float) -> None:
     monkeypatch.setattr(virtual_time, "LATENCY_SECONDS", latency)

@@ -55,6 +55,7 @@ def test_the_table_has_no_other_states_or_events():
     assert TRANSITIONS.keys() == {(state, event) for state in PATHS for event in EVENTS}
 
 
+@pytest.mark.sweep
 @each_state
 @each_event
 async def test_each_event_in_each_state(state, event):

@@ -91,6 +91,7 @@ async def lease(client, count, queue="jobs", **options):
     return [await anext(consumer) for _ in range(count)]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(5))
 def test_each_running_job_learns_of_its_cancellation_within_a_second(seed):
     async def play(client, _node):
@@ -109,6 +110,7 @@ def five_notices(monkeypatch):
     monkeypatch.setattr(cancellation_notices, "NOTICES_PER_QUEUE_MAX", 5)
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("five_notices")
 @pytest.mark.parametrize("seed", range(5))
 def test_jobs_learn_within_a_second_even_of_more_cancellations_than_a_node_remembers(seed):
@@ -174,6 +176,7 @@ def test_the_long_jobs_of_a_queue_share_one_poll():
     run(play)
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("five_notices")
 @pytest.mark.parametrize("query_characters_max", [cancellation_watch.QUERY_CHARACTERS_MAX, 40])
 @pytest.mark.parametrize("seed", range(5))
@@ -199,6 +202,7 @@ def test_jobs_learn_within_a_second_while_their_queues_come_and_go(seed, query_c
     run(play)
 
 
+@pytest.mark.sweep
 def test_queues_that_flip_between_busy_and_idle_keep_their_one_poll():
     rng = random.Random(1)
     queues = [f"jobs{number}" for number in range(20)]

@@ -60,6 +60,7 @@ async def held():
         assert [result.status for result in await address.admin.ack("jobs", [twin.receipt])] == ["done"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_followed", [False, True])
 @pytest.mark.parametrize("verb", ["ack", "nack", "release", "reject", "transact"])
 async def test_a_lease_of_a_former_cluster_settles_nothing(held, verb, has_followed):
@@ -93,6 +94,7 @@ async def own_receipt(request):
         assert [result.status for result in await address.admin.ack("jobs", [receipt])] == ["done"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_followed", [False, True])
 @pytest.mark.parametrize("verb", ["ack", "nack", "release", "reject", "extend", "lease", "transact"])
 async def test_a_receipt_of_a_former_cluster_is_gone(own_receipt, verb, has_followed):
@@ -111,6 +113,7 @@ async def test_a_receipt_of_a_former_cluster_is_gone(own_receipt, verb, has_foll
         assert [result.status for result in getattr(results, "acked", results)] == ["gone"]
 
 
+@pytest.mark.sweep
 async def test_a_receipt_of_another_client_is_acked_beside_a_former_one(own_receipt):
     address, client, receipt = own_receipt
     await address.admin.change_queue("jobs", {"result_seconds": 60})
@@ -171,6 +174,7 @@ async def test_equal_receipts_of_two_clusters_give_celery_two_delivery_tags():
         assert lease_of(old).key != lease_of(new).key
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("strangers", [1, 2, 3, 4])
 async def test_a_round_robin_over_two_clusters_leads_to_the_right_one(strangers):
     address = Address()
@@ -186,6 +190,7 @@ async def test_a_round_robin_over_two_clusters_leads_to_the_right_one(strangers)
     assert (await address.admin.stats("jobs"))["ready"] == 11
 
 
+@pytest.mark.sweep
 @given(st.lists(st.integers(0, 2), max_size=20))
 def test_a_cluster_is_recognized_while_its_members_are_replaced_one_by_one(positions):
     members = ["a", "b", "c"]
@@ -221,6 +226,7 @@ async def test_a_new_consumer_starts_with_one_large_message():
     assert first != second
 
 
+@pytest.mark.sweep
 @given(st.integers(1, 2**23), st.floats(0.001, 100), st.floats(1, 600))
 def test_a_budget_grows_to_what_arrives_in_less_than_half_of_a_lease(size_bytes, seconds, lease_seconds):
     budget = LeaseBudget(lease_seconds)
@@ -233,6 +239,7 @@ def test_a_budget_grows_to_what_arrives_in_less_than_half_of_a_lease(size_bytes,
     assert min(carried / 6, 2**24) <= limit <= max(first, carried / 2)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_bulk", [False, True])
 async def test_a_worker_sets_up_its_schedules_and_its_queue_in_the_next_cluster(monkeypatch, caplog, is_bulk):
     monkeypatch.setattr(schedules, "CLUSTER_CHECK_SECONDS", 0.01)

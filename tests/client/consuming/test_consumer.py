@@ -134,6 +134,7 @@ async def test_waiting_tasks_get_new_messages_with_a_large_prefetch(client: Asyn
             task.cancel()
 
 
+@pytest.mark.sweep
 async def test_messages_that_no_task_takes_go_back_to_the_queue(
     client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -166,6 +167,7 @@ async def test_messages_that_the_program_asked_to_prefetch_are_kept(
         assert await totals(client, "acked", "released") == [9, 0]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("prefetch", [None, 5])
 async def test_nothing_is_prefetched_from_a_queue_with_a_rate_limit(
     node: Node, client: AsyncClient, prefetch: int | None
@@ -442,6 +444,7 @@ async def test_a_lost_lease_does_not_hide_that_the_task_was_cancelled(node: Node
         await task
 
 
+@pytest.mark.sweep
 async def test_the_iteration_continues_while_nodes_fail(node: Node) -> None:
     """Every second exchange has a fault. Each message is still delivered once and acked."""
     exchanges = 0

@@ -49,6 +49,7 @@ def test_the_table_has_each_state_and_no_other_event():
     assert TRANSITIONS.keys() == {(state.name, event) for state in LeaseState for event in EVENTS}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("state", PATHS)
 @pytest.mark.parametrize("event", EVENTS)
 async def test_each_event_in_each_state(state, event):

@@ -53,6 +53,7 @@ STEPS = st.one_of(
 )
 
 
+@pytest.mark.sweep
 @settings(max_examples=100)
 @given(st.lists(STEPS, max_size=30))
 def test_each_message_leaves_once_and_in_order_and_no_lost_one_is_taken(steps):

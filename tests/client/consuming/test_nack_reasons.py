@@ -41,6 +41,7 @@ async def by_a_delivery(client: AsyncClient, message: LeasedMessage) -> None:
         break
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("nack", [by_the_client, by_a_stream, by_a_transaction, by_a_delivery])
 async def test_each_nack_takes_a_reason(
     client: AsyncClient, nack: Callable[[AsyncClient, LeasedMessage], Awaitable[None]]
@@ -86,6 +87,7 @@ async def enqueue_and_fail_three_times(node: Node, client: AsyncClient) -> None:
         await client.nack(QUEUE, [message.receipt], reason="no answer")
 
 
+@pytest.mark.sweep
 async def test_a_message_that_has_failed_too_often_before_gets_a_last_attempt_alone(
     node: Node, client: AsyncClient
 ) -> None:

@@ -70,6 +70,7 @@ EVENTS = st.one_of(
 )
 
 
+@pytest.mark.sweep
 @settings(max_examples=100)
 @given(st.none() | st.integers(0, 200), st.booleans(), st.lists(EVENTS, max_size=20))
 def test_the_size_respects_the_prefetch_the_limits_and_the_rate(prefetch, is_shared, events):

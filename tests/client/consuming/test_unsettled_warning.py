@@ -45,6 +45,7 @@ async def test_a_loop_or_block_that_lacks_async_is_told_so(filled: AsyncClient) 
         break
 
 
+@pytest.mark.sweep
 async def test_a_loop_of_a_program_without_asyncio_is_warned(node: Node, caplog: pytest.LogCaptureFixture) -> None:
     def program() -> None:
         with Client(node.url) as client:
@@ -78,6 +79,7 @@ async def test_messages_that_are_settled_in_any_way_are_no_reason_to_warn(
     assert caplog.messages == []
 
 
+@pytest.mark.sweep
 async def test_a_program_that_ends_is_not_warned(node: Node, client: AsyncClient) -> None:
     await client.enqueue("jobs", [NewMessage(body=1)])
     program = f"import raftq; message = next(raftq.Client({node.url!r}).queue('jobs').consume()); print(message.body)"

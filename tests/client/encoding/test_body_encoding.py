@@ -34,6 +34,7 @@ TEXTS = [
 ]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("text", TEXTS, ids=lambda text: text[:20])
 async def test_a_body_is_the_same_over_http_and_the_client(node, client, text):
     async with aiohttp.ClientSession() as session:
@@ -61,6 +62,7 @@ async def test_a_number_that_python_cannot_read_leaves_the_body_a_text(node, cli
     assert (message.body, message.encoding) == (f"[{digits}]", "json")
 
 
+@pytest.mark.sweep
 async def test_a_json_text_is_stored_unchanged(node, client):
     text = '{"n": 1180591620717411303424}'
     await client.enqueue("jobs", [NewMessage(body=text, encoding="json")])

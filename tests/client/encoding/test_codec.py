@@ -115,6 +115,7 @@ async def test_no_request_has_readable_data(node: Node) -> None:
 def _nothing(_: str) -> None: ...
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("body", [b"\0\1", b"", bytearray(b"a"), None, "", 5, 2**70, 0.5, {"1": [None]}, "ä\0", MARK])
 async def test_a_body_comes_back_as_without_a_codec(node: Node, body: Any) -> None:
     async with client_with(node) as client:
@@ -170,6 +171,7 @@ async def test_a_worker_reads_new_and_old_keys_and_plain_messages(node: Node) ->
     assert got == [Letter(SECRET)] * 3
 
 
+@pytest.mark.sweep
 async def test_results_of_parts_and_following_messages_reach_their_handlers(node: Node) -> None:
     got: list[Any] = []
     worker = Worker(node.url, codec=CODEC)
@@ -200,6 +202,7 @@ async def test_results_of_parts_and_following_messages_reach_their_handlers(node
             await reader.batch("faust").results()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("codec", "why"), [(None, "has no codec"), (Encrypted(OLD), "raised InvalidToken")])
 async def test_a_worker_without_the_key_leaves_messages_in_the_queue(
     node: Node, codec: Any, why: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
@@ -228,6 +231,7 @@ async def test_a_worker_without_the_key_leaves_messages_in_the_queue(
     assert any(f"is {message.id}, which can block its group" in line.message for message in messages)
 
 
+@pytest.mark.sweep
 async def test_a_failed_job_says_why(node: Node) -> None:
     worker = Worker(node.url, codec=CODEC)
 

@@ -93,6 +93,7 @@ PATHS = {
 }
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("path", PATHS)
 def test_a_message_gets_the_codec_of_its_handler(raftq_server, path):
     namespace = secrets.token_hex(4)
@@ -110,6 +111,7 @@ def test_a_message_gets_the_codec_of_its_handler(raftq_server, path):
             assert handler_codec.decode(stored.body.removeprefix(b"raftq-codec:")) == b'"text"'
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("path", PATHS)
 def test_a_message_for_another_namespace_is_refused(raftq_server, path):
     own = secrets.token_hex(4)

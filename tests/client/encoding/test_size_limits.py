@@ -96,12 +96,14 @@ def saving(*answers, calls=None):
 RUNS = pytest.mark.parametrize("run", [on_a_node, under_a_recorder])
 
 
+@pytest.mark.sweep
 @RUNS
 def test_a_codec_lifts_the_limit_of_a_result_to_1_mib(run):
     assert run(Compressed(), returning("x" * (MIB - 2))) == "x" * (MIB - 2)
     assert isinstance(run(Compressed(), returning("x" * (MIB - 1))), JobFailed)
 
 
+@pytest.mark.sweep
 @RUNS
 def test_a_codec_lifts_the_limit_of_checkpoints_and_a_retry_repeats_no_call(run):
     calls = []
@@ -109,12 +111,14 @@ def test_a_codec_lifts_the_limit_of_checkpoints_and_a_retry_repeats_no_call(run)
     assert calls == list(range(21))
 
 
+@pytest.mark.sweep
 @RUNS
 def test_what_a_codec_leaves_too_large_is_refused(run):
     assert isinstance(run(Compressed(), returning(noise(200_000))), JobFailed)
     assert "after it was encoded" in str(run(Compressed(), saving(noise(40_000))))
 
 
+@pytest.mark.sweep
 @RUNS
 @pytest.mark.parametrize("answers", [["x" * 20_000], ["x" * 9000] * 2, ["x" * 2 * MIB]], ids=["one", "sum", "huge"])
 def test_without_a_codec_checkpoints_keep_their_limit_and_the_error_names_the_remedy(run, answers):
@@ -129,6 +133,7 @@ def test_without_a_codec_a_result_keeps_its_limit_and_the_log_names_the_remedy(c
     assert f"may have 65,536, {REMEDY}" in caplog.text
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("codec", [None, Compressed()])
 def test_a_large_result_is_read_back_only_if_it_can_be_stored(codec):
     validated = []
@@ -180,6 +185,7 @@ def test_outside_of_a_job_a_large_checkpoint_warns_that_it_needs_a_codec(caplog)
     assert REMEDY in caplog.text
 
 
+@pytest.mark.sweep
 @settings(max_examples=40)
 @given(repeated=st.integers(0, MIB + 1000), random_size=st.integers(0, 100_000), has_codec=st.booleans())
 def test_nothing_that_is_sent_exceeds_the_limit_of_a_node(repeated, random_size, has_codec):

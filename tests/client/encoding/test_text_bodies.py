@@ -126,6 +126,7 @@ def test_every_mix_of_releases_stores_and_delivers_the_same(value):
     asyncio.run(compare())
 
 
+@pytest.mark.sweep
 @seed(1)
 @settings(max_examples=30)
 @given(st.lists(NUMBERS, min_size=1, max_size=4).map(", ".join))
@@ -143,6 +144,7 @@ def test_json_of_other_programs_arrives_as_in_released_clients(text):
     asyncio.run(compare())
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("body", [ORDER, [ORDER] * 300], ids=["small", "large"])
 async def test_the_node_converts_no_body(client, monkeypatch, body):
     for module, name in (

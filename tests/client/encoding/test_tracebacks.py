@@ -111,6 +111,7 @@ class Card(pydantic.BaseModel):
     number: int
 
 
+@pytest.mark.sweep
 async def test_the_dead_letter_of_an_invalid_body_does_not_quote_it_as_a_cause(client: AsyncClient) -> None:
     worker = Worker(client)
 
@@ -148,6 +149,7 @@ def test_an_encoded_traceback_fits_and_keeps_the_innermost_frame() -> None:
     assert coding.decode(request)["traceback"].endswith("\n" + "c" * 340)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", ["thread", "async", "bulk", "bulk entry"])
 @pytest.mark.parametrize("limit", ["retries", "max_failures"])
 async def test_a_dead_letter_says_where_its_handler_failed(client: AsyncClient, kind: str, limit: str) -> None:
@@ -238,6 +240,7 @@ async def test_a_redrive_removes_the_traceback(client: AsyncClient) -> None:
     assert [origin.traceback for origin in await origins(client)] == [None]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_recorded", [False, True])
 @pytest.mark.parametrize("limit", ["retries", "max_failures"])
 async def test_the_failure_reaches_the_callback_and_the_dead_letter_and_a_codec_hides_it(

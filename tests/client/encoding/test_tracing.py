@@ -39,6 +39,7 @@ def web_request(tenant: str = "acme") -> Iterator[Any]:
         context.detach(attached)
 
 
+@pytest.mark.sweep
 async def test_a_handler_continues_the_span_that_sent_its_message(
     client: AsyncClient, exporter: InMemorySpanExporter
 ) -> None:
@@ -71,6 +72,7 @@ async def test_a_handler_continues_the_span_that_sent_its_message(
     assert (failed.status.is_ok, succeeded.status.is_ok) == (False, True)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("mode", ["coroutine", "thread", "bulk"])
 @pytest.mark.parametrize(
     ("method", "reason", "failure"),
@@ -99,6 +101,7 @@ async def test_a_span_shows_a_failure_that_the_handler_reports_itself(client, ex
     assert (span.attributes.get("error.type"), span.status.is_ok) == (failure, failure is None)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("failure", ["TimeoutError", "SystemExit", "rejected"])
 async def test_a_span_names_the_failure_that_the_worker_finds_after_the_call(client, exporter, failure):
     worker, timeout = Worker(client), 0.01 if failure == "TimeoutError" else None
@@ -122,6 +125,7 @@ async def test_a_span_names_the_failure_that_the_worker_finds_after_the_call(cli
     assert [span.attributes["error.type"] for span in exporter.get_finished_spans()] == [failure]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("noticed_by", ["the extension", "the ack"])
 async def test_a_span_shows_a_lost_lease(client, exporter, noticed_by):
     worker = Worker(client)

@@ -40,6 +40,7 @@ def test_only_one_owner(tmp_path: Path) -> None:
     Sidecar(tmp_path / "s", State).close()
 
 
+@pytest.mark.sweep
 def test_the_lock_ends_with_its_process(tmp_path: Path) -> None:
     code = (
         "import os, sys; from pathlib import Path; from raftq.client.files.sidecar import Sidecar; import msgspec\n"

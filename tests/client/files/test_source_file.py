@@ -26,6 +26,7 @@ def content(source: SourceFile, cut: Chunk | LongLine) -> bytes:
     return b"\n".join(lines) + (b"" if cut.open_end else b"\n")
 
 
+@pytest.mark.sweep
 @given(st.lists(st.one_of(st.binary(max_size=12), st.sampled_from([b"\n", b"\r\n", b"x" * 8, b"y" * 9])), max_size=12))
 def test_batches_contain_all_bytes(tmp_path_factory: pytest.TempPathFactory, pieces: list[bytes]) -> None:
     data = b"".join(pieces)

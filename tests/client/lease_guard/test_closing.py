@@ -36,6 +36,7 @@ async def new_resources(client):
     gc.enable()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_settled", [True, False])
 async def test_close_frees_the_shared_memory_although_the_program_keeps_a_delivery(node, new_resources, is_settled):
     async with AsyncClient(node.url) as client:
@@ -59,6 +60,7 @@ async def test_the_blocking_client_frees_the_shared_memory_too(node, new_resourc
     assert not new_resources()
 
 
+@pytest.mark.sweep
 async def test_close_frees_the_shared_memory_although_the_event_loop_has_ended(node, new_resources):
     client = AsyncClient(node.url)
 
@@ -90,6 +92,7 @@ async def test_a_cancelled_close_frees_the_shared_memory(node, new_resources):
     assert not new_resources()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("method", ["ack", "nack", "release", "reject", "extend"])
 async def test_a_delivery_says_that_its_client_is_closed(node, client, method):
     await client.enqueue("jobs", [NewMessage(body=1)])

@@ -111,6 +111,7 @@ def test_deliveries_for_which_the_disk_has_no_room_are_not_guarded(memory, monke
     assert (again.offset, again.number) == (places[0].offset, RECORDS)
 
 
+@pytest.mark.sweep
 @given(st.lists(st.tuples(st.sampled_from("ab"), st.sampled_from([1, 999, RECORDS, 2500])), min_size=1, max_size=3))
 @settings(max_examples=10)
 def test_the_guard_extends_any_number_of_leases_in_requests_that_a_node_accepts(waves) -> None:
@@ -130,6 +131,7 @@ def test_the_guard_extends_any_number_of_leases_in_requests_that_a_node_accepts(
             assert {leases.extended_until(slot) for slot in slots} == {NOW + 50}
 
 
+@pytest.mark.sweep
 async def test_the_guard_extends_a_late_lease_at_the_node_that_answers(node: Node, client: AsyncClient) -> None:
     await client.enqueue("jobs", [NewMessage(body=1), NewMessage(body=2)])
     held, gone = await client.lease("jobs", max=2)
@@ -150,6 +152,7 @@ async def test_the_guard_extends_a_late_lease_at_the_node_that_answers(node: Nod
     assert guard._process.returncode == -signal.SIGKILL
 
 
+@pytest.mark.sweep
 async def test_messages_that_the_program_leased_but_could_not_read_go_back(node: Node, client: AsyncClient) -> None:
     await client.enqueue("jobs", [NewMessage(body=1), NewMessage(body=2), NewMessage(body=3)])
     request = {"max": 2, "lease_seconds": 1.0, "request_id": "a", "request_seconds": 60.0}
@@ -165,6 +168,7 @@ async def test_messages_that_the_program_leased_but_could_not_read_go_back(node:
     assert {one.status for one in await client.extend("jobs", [one.receipt for one in unread])} == {"gone"}
 
 
+@pytest.mark.sweep
 async def test_the_guard_ends_with_a_killed_program_whose_forks_live() -> None:
     program = """
 import os, signal, time
@@ -303,6 +307,7 @@ def test_the_guard_starts_in_a_python_made_for_old_versions_of_linux(monkeypatch
     guard.close()
 
 
+@pytest.mark.sweep
 def test_programs_without_the_signals_of_unix_have_no_guard() -> None:
     program = """
 import signal
@@ -329,6 +334,7 @@ async def test_the_limit_of_a_prefetched_message_ends_when_its_job_starts(
         assert (lease_of(delivery).receipt in receipts) == is_extended
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("log_format", ["text", "json"])
 async def test_a_blocked_program_is_reported_while_it_is_blocked(
     capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, log_format: str
@@ -360,6 +366,7 @@ def test_only_a_program_that_holds_messages_owes_a_heartbeat(
     assert blocked_since(seen, NOW + 160) is None
 
 
+@pytest.mark.sweep
 async def test_a_full_log_pipe_does_not_stop_the_guard(
     node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

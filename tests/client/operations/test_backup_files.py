@@ -45,6 +45,7 @@ def test_a_later_backup_of_the_cluster_leaves_no_extra_file(folder, later):
     assert [file.name for file in folder.iterdir()] == ["1"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "other",
     [{"index": 5}, {"term": 1}, {"wall_ms": 10}, {"cluster_id": "c2", "index": 90}, {"index": 90, "folders": "xyz"}],
@@ -80,6 +81,7 @@ def test_a_backup_with_a_damaged_head_is_kept_even_without_hard_links(folder, mo
     assert (folder / "1.kept-1").read_bytes() == damaged
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("file", [made / "backup.raftq" for made in MADE], ids=[made.name for made in MADE])
 def test_the_head_of_a_released_backup_is_understood(file):
     head, expected = _read_head(file), snapshot.check(file)

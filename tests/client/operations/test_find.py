@@ -34,6 +34,7 @@ async def bodies(client, **conditions):
     return sorted([message.body async for message in client.find("mails", **conditions)])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("partitions", [None, 3])
 async def test_all_matches_of_all_states_pages_and_partitions_are_found_and_deleted(client, partitions):
     await client.queue("mails").define(partitions=partitions)
@@ -53,12 +54,14 @@ async def test_a_state_narrows_the_search(client):
     assert await bodies(client, state="delayed") == list(range(0, 30, 3))
 
 
+@pytest.mark.sweep
 async def test_a_search_ends_although_messages_keep_arriving(client):
     await fill(client, 10)
     found = [await client.queue("mails").enqueue("later") async for _ in client.find("mails")]
     assert len(found) == 10
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("partitions", [None, 3])
 @pytest.mark.parametrize("state", ["any", "ready", "delayed", "leased"])
 async def test_a_search_yields_nothing_that_its_loop_has_written(client, state, partitions):
@@ -96,6 +99,7 @@ async def test_a_search_ends_although_messages_arrive_faster_than_it_reads(clien
     assert len(await bodies(client, state=state)) == count
 
 
+@pytest.mark.sweep
 async def test_a_message_that_is_leased_again_is_found_once(client):
     await fill(client, 15)
     remaining = {message.id for message in await client.lease("mails", max=10, lease_seconds=3600)}
@@ -106,6 +110,7 @@ async def test_a_message_that_is_leased_again_is_found_once(client):
     assert not remaining
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("condition", "warnings"),
     [({"text": "ada"}, 1), ({"reason": "x"}, 1), ({"filter": {"$body": {"a": [1]}}}, 1), ({"filter": {"a": [1]}}, 0)],
@@ -121,6 +126,7 @@ async def test_a_search_in_encoded_values_warns(node, client, monkeypatch, caplo
     assert caplog.text.count("misses the bodies") == warnings
 
 
+@pytest.mark.sweep
 async def test_a_search_misses_nothing_if_its_matches_are_deleted_on_the_way(client):
     await fill(client)
     async for message in client.find("mails"):
@@ -128,6 +134,7 @@ async def test_a_search_misses_nothing_if_its_matches_are_deleted_on_the_way(cli
     assert await bodies(client) == []
 
 
+@pytest.mark.sweep
 async def test_a_search_ends_at_a_purge(client):
     await fill(client)
     search = client.find("mails")
@@ -137,6 +144,7 @@ async def test_a_search_ends_at_a_purge(client):
     assert len([message async for message in search]) == message_pages.PAGE_MESSAGES - 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("condition", [{"text": ""}, {"filter": {}}, {"group": ""}, {"reason": ""}])
 async def test_an_empty_condition_is_refused_instead_of_matching_everything(client, condition):
     await fill(client, 1)
@@ -149,6 +157,7 @@ async def test_a_missing_queue_is_an_error(client):
         await bodies(client)
 
 
+@pytest.mark.sweep
 async def test_the_blocking_client_finds_and_changes_messages(node, client):
     await fill(client)
 
@@ -196,6 +205,7 @@ async def test_the_blocking_search_changes_threads_once_for_each_page(client, bl
     assert run.call_count == 3 + 1  # the last call finds the end
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("count", "pages"), [(0, 0), (1, 1), (4, 1), (5, 2)])
 async def test_the_blocking_search_reads_no_page_in_advance(client, blocking, peeks, count, pages):
     ids = await fill(client, 12)
@@ -246,6 +256,7 @@ async def test_the_blocking_search_refuses_an_empty_condition_at_once_and_stops_
         await take(search, 1)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(12))
 async def test_both_searches_yield_the_same_while_the_queue_changes(client, blocking, seed):
     random = Random(seed)

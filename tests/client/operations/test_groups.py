@@ -25,6 +25,7 @@ async def test_paused_and_blocked_groups_come_first_even_from_a_later_page(clien
     assert listed == ["515", "510", *(name for name in NAMES if name not in ("510", "515"))]
 
 
+@pytest.mark.sweep
 async def test_a_group_that_is_leased_or_freed_during_the_listing_is_listed_once(client, monkeypatch):
     leased = await client.lease("jobs", groups=["505"])
     get = client._get

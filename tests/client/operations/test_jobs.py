@@ -59,6 +59,7 @@ async def test_deliveries_that_are_acked_together_keep_their_own_results(node: N
     assert found == [None if at % 3 else {"url": f"/{at}"} for at in range(20)]
 
 
+@pytest.mark.sweep
 async def test_many_large_results_are_split_into_requests_that_nodes_take(client: AsyncClient) -> None:
     ids = [message.id for message in (await client.queue(QUEUE).enqueue_many(messages(150))).messages]
     consumer = client.queue(QUEUE).consume(prefetch=150)
@@ -89,6 +90,7 @@ async def test_job_waits_until_the_work_is_done(client: AsyncClient) -> None:
     assert (found.state, found.result, found.has_ended) == ("acked", "done", True)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("how", ["coroutine", "thread"])
 async def test_the_next_attempt_of_a_handler_continues_where_the_last_one_stopped(
     client: AsyncClient, how: str

@@ -18,6 +18,7 @@ def either(request: pytest.FixtureRequest, node: Node, client: AsyncClient) -> I
         yield client
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("key", [{"replace_key": "a b"}, {"dedup_id": "a b", "dedup_until": "done"}])
 async def test_a_job_is_found_and_moved_until_it_is_cancelled(either: AsyncClient, key: dict[str, Any]) -> None:
     await either.queue("jobs").define(retention_seconds=100)
@@ -35,6 +36,7 @@ async def test_a_job_is_found_and_moved_until_it_is_cancelled(either: AsyncClien
         await either.reschedule_message("jobs", sent.id, delay_seconds=1)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("options", "reason"),
     [

@@ -12,6 +12,7 @@ from raftq.client.models import Enqueued, NewMessage
 from tests.client.fake_nodes import IMPATIENT, Node, ScriptedTransport, problem, running
 
 
+@pytest.mark.sweep
 async def test_operations_in_flight_at_once(node: Node, client: AsyncClient) -> None:
     async with client.stream() as stream:
         enqueued = await asyncio.gather(*[stream.enqueue("jobs", NewMessage(body=number)) for number in range(500)])

@@ -39,6 +39,7 @@ async def test_one_call_cancels_all_parts_in_several_requests(
     assert (state.state, state.cancelled, state.is_cancelled) == ("done", 7, True)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("adds_part", [False, True])
 async def test_a_running_part_neither_continues_nor_repeats_after_the_cancellation(
     client: AsyncClient, recorder: Recorder | None, adds_part: bool
@@ -66,6 +67,7 @@ async def test_a_running_part_neither_continues_nor_repeats_after_the_cancellati
     assert calls == ["running", "failed"]
 
 
+@pytest.mark.sweep
 async def test_a_part_at_the_end_of_a_chain_does_not_run_after_the_cancellation(
     client: AsyncClient, recorder: Recorder | None
 ) -> None:
@@ -102,6 +104,7 @@ async def test_a_part_that_adds_to_its_cancelled_batch_is_not_logged_as_a_failur
     assert "dead-lettered" not in caplog.text
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("target", "cancelled", "dead"), [("import", 1, 0), ("other", 0, 1)])
 async def test_a_part_ahead_of_the_cancellation_is_removed_only_if_its_own_batch_is_cancelled(
     node: Node, client: AsyncClient, target: str, cancelled: int, dead: int
@@ -129,6 +132,7 @@ async def test_a_transaction_into_a_cancelled_batch_raises_batch_cancelled(
         await client.transact([Enqueue("parts", [NewMessage(body=1, batch="import")])])
 
 
+@pytest.mark.sweep
 async def test_a_part_whose_dead_letter_is_cancelled_reports_the_cancellation(
     client: AsyncClient, recorder: Recorder | None
 ) -> None:
@@ -166,6 +170,7 @@ async def test_a_job_that_fills_a_cancelled_batch_is_not_retried(
     assert errors == [BatchCancelled]
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("recorder")
 async def test_a_batch_that_is_done_or_unknown_is_not_cancelled(client: AsyncClient) -> None:
     async with client.batch("import") as batch:

@@ -64,6 +64,7 @@ async def test_a_batch_stays_open_if_the_block_raises_and_the_next_run_continues
         await client.batch("import").create()
 
 
+@pytest.mark.sweep
 async def test_all_results_are_read_in_their_order(client: AsyncClient) -> None:
     async with client.batch("many") as batch:
         for start in range(0, 1200, 400):
@@ -105,6 +106,7 @@ async def test_a_refused_part_does_not_affect_other_messages(client: AsyncClient
     assert [isinstance(answer, Refused) for answer in answers] == [False, True, False]
 
 
+@pytest.mark.sweep
 async def test_a_worker_sends_the_results_that_are_needed(client: AsyncClient) -> None:
     """Its queues have no `result_seconds`. Threads and the event loop can read them."""
     worker, found = Worker(client), list[object]()
@@ -137,6 +139,7 @@ async def test_a_worker_sends_the_results_that_are_needed(client: AsyncClient) -
     assert (message.body, message.priority) == ("a.png", 3)
 
 
+@pytest.mark.sweep
 async def test_work_is_not_repeated_when_a_disk_has_no_room_for_its_result(
     node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -217,6 +220,7 @@ async def test_a_conflict_reveals_no_plain_body(node: Node, client: AsyncClient)
     assert refusal.value.fields["encoded_bodies"] == [None]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("partitions", [None, 3])
 async def test_repeated_parts_of_an_ended_batch_are_duplicates(client: AsyncClient, partitions: int | None) -> None:
     await client.queue("resize").define(partitions=partitions)

@@ -18,6 +18,7 @@ def note(text: str) -> None: ...
 THEN = [note.message("ship"), note.message("apologize", when="failed"), note.message("audit", when="always")]
 
 
+@pytest.mark.sweep
 async def test_a_failed_job_sends_its_error_callbacks_and_stays_failed(client: AsyncClient) -> None:
     await client.define_queue("charges", {"dead_letter_queue": "dead", "result_seconds": 60})
     sent = await client.queue("charges").enqueue(7, then=THEN)
@@ -49,6 +50,7 @@ def test_a_row_of_the_outbox_keeps_when() -> None:
     assert row.count('"when"') == 2, "older relays can read rows that do not use it"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("way", ["single", "bulk", "transaction"])
 @pytest.mark.parametrize("until", [None, "done"])
 async def test_a_duplicate_part_is_logged_unless_its_id_names_the_batch(

@@ -72,6 +72,7 @@ async def test_a_full_queue_does_not_change_the_requests_of_a_call_with_a_reques
             await queue.enqueue_many(messages, atomic=False)
 
 
+@pytest.mark.sweep
 async def test_chunks_of_equal_size_are_all_stored(client: AsyncClient) -> None:
     queue = client.queue("jobs")
     await queue.enqueue_many([NewMessage(body=n) for n in range(2000)], atomic=False, request_id="import-7")

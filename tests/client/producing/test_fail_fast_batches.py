@@ -48,6 +48,7 @@ class Program:
             await self.recorder.work(self.worker, follow_failures=True)
 
 
+@pytest.mark.sweep
 async def test_a_failed_part_cancels_the_others_and_its_callback_names_it(
     client: AsyncClient, recorder: Recorder | None
 ) -> None:
@@ -81,6 +82,7 @@ async def test_a_failed_step_before_a_part_cancels_an_open_batch(
     assert (program.ran, [when for when, _ in program.notes]) == ([-2], ["failed"])
 
 
+@pytest.mark.sweep
 async def test_a_failed_step_whose_callback_is_a_part_cancels_nothing(
     client: AsyncClient, recorder: Recorder | None
 ) -> None:
@@ -94,6 +96,7 @@ async def test_a_failed_step_whose_callback_is_a_part_cancels_nothing(
     assert program.notes == [("None", None), ("succeeded", None)]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("page", "when"), [(1, None), (-2, None), (-2, "always")])
 async def test_a_failed_batch_cancels_the_batches_that_wait_for_its_follow_up(
     client: AsyncClient, recorder: Recorder | None, page: int, when: Any

@@ -116,6 +116,7 @@ async def test_a_full_request_does_not_linger(node: Node, monkeypatch: pytest.Mo
     assert lingered_after == [2]
 
 
+@pytest.mark.sweep
 async def test_a_refused_message_does_not_affect_others(watched: Watched) -> None:
     jobs = watched.client.queue("jobs")
     wrong = {17, 18, 90}

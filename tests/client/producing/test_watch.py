@@ -86,6 +86,7 @@ async def test_a_batch_is_watched_until_it_is_done(client: AsyncClient) -> None:
     assert seen == [("closed", 0), ("closed", 1), ("done", 2)]
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("client")
 async def test_watchers_of_a_handler_hold_no_threads_and_see_a_cancellation(node: Node) -> None:
     async with AsyncClient(node.url) as own:
@@ -259,6 +260,7 @@ def watch_methods(client: Client) -> list[Any]:
     ]
 
 
+@pytest.mark.sweep
 @settings(max_examples=10)
 @given(st.none() | st.floats(min_value=0.05) | st.integers(1, 100))
 def test_each_watch_polls_for_as_long_as_it_is_told_and_a_node_allows(poll_seconds: float | None) -> None:
@@ -284,6 +286,7 @@ def test_each_watch_polls_for_as_long_as_it_is_told_and_a_node_allows(poll_secon
     assert waits == pytest.approx([0, min(poll_seconds or 1, 20)] * len(methods), abs=0.001)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("poll_seconds", [0.049, 0, -1, math.nan, None, "1", True])
 def test_each_watch_refuses_an_invalid_poll_seconds_at_the_call(recorder: Recorder, poll_seconds: Any) -> None:
     with Client(NOWHERE) as client:

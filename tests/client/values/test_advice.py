@@ -23,6 +23,7 @@ class Lines(Log):
         self.texts.append(text)
 
 
+@pytest.mark.sweep
 @given(st.lists(st.tuples(st.sampled_from("ab"), st.sampled_from([0, 1, 2, 0.0, 1.0, 2.0])), max_size=SAMPLE_INTERVAL))
 def test_advice_never_raises_and_warns_once_for_each_task_and_class(values):
     log = Lines()
@@ -53,6 +54,7 @@ class Declined(pydantic.BaseModel):
     order: int
 
 
+@pytest.mark.sweep
 def test_a_rare_result_gets_its_warning(caplog):
     worker = Worker()
 

@@ -84,6 +84,7 @@ def test_a_body_that_would_lose_a_field_is_refused(kind, value):
         handler_of(kind).message(value)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("kind", "value"), LOST)
 def test_a_checkpoint_that_would_lose_a_field_is_refused(kind, value):
     with pytest.raises(Rejected, match=r"cannot be saved: .*_cents` would be reset"):
@@ -116,12 +117,14 @@ def run_chain(kind, value, producer):
 PRODUCERS = ["task", "task without an annotation", "handler"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("producer", PRODUCERS)
 @pytest.mark.parametrize(("kind", "value"), KEPT)
 def test_guard_a_result_for_a_next_step_may_have_private_state_and_defaults(kind, value, producer):
     assert [payment.id for payment in run_chain(kind, value, producer)] == [1]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("producer", PRODUCERS)
 @pytest.mark.parametrize(("kind", "value"), LOST)
 def test_no_next_step_runs_with_a_result_that_has_lost_a_field(kind, value, producer):

@@ -38,6 +38,7 @@ def delivered(kind, body):
     return got[0]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("write", [encode, _encode_plain], ids=["in a request", "alone"])
 @given(st.datetimes(timezones=OFFSETS) | st.just(datetime(2027, 1, 4, tzinfo=UTC)))
 def test_a_datetime_keeps_its_offset_in_a_body_and_in_a_next_step(write, time):
@@ -95,6 +96,7 @@ class Cash(pydantic.BaseModel):
     kind: Literal["cash"] = "cash"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("fields", [{}, {"name": "a"}, {"email": None}, {"name": None, "email": "a@example.com"}])
 def test_a_partial_update_has_only_the_fields_that_were_set(fields):
     assert delivered(Patch, Patch(**fields)).model_dump(exclude_unset=True) == fields
@@ -217,6 +219,7 @@ def test_a_message_of_a_handler_or_a_task_keeps_the_value_of_a_reused_list():
     assert of_handler.body == of_task.body["body"] == [{"numbers": [1]}]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("road", ["eta", "handler", "task", "then", "handler many", "task many"])
 def test_no_enqueue_copies_its_body_more_often_than_a_plain_one(road, monkeypatch):
     handler, task = senders()

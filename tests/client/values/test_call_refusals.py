@@ -60,6 +60,7 @@ PLACES = [
 ]
 
 
+@pytest.mark.sweep
 @settings(max_examples=15, deadline=None)
 @given(
     secret=st.sampled_from([PASSWORD, pydantic.SecretBytes(b"hunter2"), Login(password=PASSWORD)]),
@@ -138,6 +139,7 @@ def test_an_untyped_time_in_a_named_zone_is_refused(value):
 ZONES = [None, UTC, timezone(timedelta(hours=-3)), ZoneInfo("UTC"), ZoneInfo("Etc/GMT+5"), ZoneInfo("Asia/Tokyo")]
 
 
+@pytest.mark.sweep
 @settings(max_examples=25, deadline=None)
 @given(st.times(timezones=st.sampled_from(ZONES)), st.sampled_from([time, Any]))
 def test_a_time_is_refused_exactly_if_it_would_lose_its_zone(at, annotation):

@@ -75,6 +75,7 @@ def outcome(function):
         return "refused"
 
 
+@pytest.mark.sweep
 @given(st.recursive(LEAVES, containers, max_leaves=8))
 def test_a_copy_is_stored_as_its_value_would_be(value):
     def stored(body):
@@ -90,6 +91,7 @@ def fill(row, number):
     return row
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", [dict, Row, Box])
 @pytest.mark.parametrize("annotation", [Row, Any])
 @pytest.mark.parametrize("as_messages", [False, True])
@@ -168,6 +170,7 @@ def results_of(give, count, *, atomic=True):
     return [got.get(number) for number in range(count)]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", [dict, Row, Box])
 @pytest.mark.parametrize("atomic", [True, False])
 @given(st.lists(st.tuples(st.integers(0, 2), st.integers(0, 2)), min_size=1, max_size=5))
@@ -185,6 +188,7 @@ def test_a_bulk_result_is_its_copy_only_if_its_object_was_reused_for_another_val
     assert results_of(give, len(calls), atomic=atomic) == expected
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", [dict, Row, Box])
 @given(st.lists(st.tuples(st.integers(0, 2), st.integers(0, 2)), min_size=1, max_size=5))
 @settings(max_examples=20)
@@ -201,6 +205,7 @@ def test_a_bulk_result_is_its_copy_only_if_a_part_was_reused_for_another_value(k
     assert results_of(give, len(calls)) == expected
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("wrap", [lambda vector: vector, lambda vector: {"vector": vector}], ids=["bare", "in a dict"])
 @pytest.mark.parametrize(("count", "chunk_size"), [(3, 1), (4, 2), (3, 2), (5, 4)])
 def test_each_message_gets_its_own_row_of_a_reused_buffer(wrap, count, chunk_size):
@@ -275,6 +280,7 @@ def test_a_row_whose_id_is_filled_in_afterwards_computes_its_fields_from_that_id
     assert results_of(give, 1) == [{"number": 7, "url": "/invoices/7"}]
 
 
+@pytest.mark.sweep
 def test_a_row_that_is_given_twice_arrives_with_the_id_of_a_later_flush_and_is_not_read_before():
     class Base(orm.MappedAsDataclass, orm.DeclarativeBase):
         pass
@@ -353,6 +359,7 @@ async def test_a_bulk_result_that_nothing_reads_is_not_dumped(client):
     assert ((await client.stats("numbers"))["totals"]["acked"], dumps) == (1, [])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("annotation", [dict, Any, dict[str, str]])
 @with_memory_node
 async def test_a_path_and_a_lazy_string_in_a_result_arrive_as_text(client, annotation):
@@ -384,6 +391,7 @@ class ExpiredRow:
         raise (RuntimeError("the session is closed") if name == "id" else AttributeError(name))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("annotation", [Any, ExpiredRow])
 @pytest.mark.parametrize("is_needed", [False, True])
 @with_memory_node

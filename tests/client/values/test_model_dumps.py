@@ -176,6 +176,7 @@ def lazy(value):
     return map(lazy, value) if isinstance(value, list) else value
 
 
+@pytest.mark.sweep
 @given(st.recursive(st.integers(), st.lists, max_leaves=10))
 def test_each_serialization_of_a_model_in_one_block_gives_the_same_json(content):
     model = Envelope(content=lazy(content))
@@ -210,6 +211,7 @@ def test_a_nan_is_found_although_the_model_writes_it_once():
         encode_limited(Scores(), 100)
 
 
+@pytest.mark.sweep
 @one_time_models
 @pytest.mark.parametrize("is_annotated", [True, False])
 @with_memory_node
@@ -230,6 +232,7 @@ async def test_a_result_keeps_its_items_for_the_next_step(client, build, is_anno
     assert got == [[1, 2]]
 
 
+@pytest.mark.sweep
 @one_time_models
 @with_memory_node
 async def test_a_result_keeps_its_items_for_its_reader(client, build):
@@ -315,6 +318,7 @@ async def test_a_body_keeps_its_items(client, build):
     assert [message.body for message in (await client.peek("pages")).messages] == [{"content": [1, 2]}] * 4
 
 
+@pytest.mark.sweep
 @one_time_models
 @pytest.mark.parametrize("is_annotated", [True, False])
 @with_memory_node
@@ -340,6 +344,7 @@ def test_the_message_of_a_handler_has_the_json_form_of_its_model():
         take.message(Envelope(content=interrupted()))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("model", "content", "read"),
     [
@@ -367,6 +372,7 @@ async def test_a_bulk_handler_gets_the_items_of_an_iterable_field_and_of_a_strea
     assert got == [[1, 2]]
 
 
+@pytest.mark.sweep
 @one_time_models
 @with_memory_node
 async def test_a_result_that_the_messages_of_a_bulk_share_keeps_its_items_for_each(client, build):
@@ -408,6 +414,7 @@ def test_a_result_that_the_messages_of_a_bulk_share_keeps_its_items_under_a_reco
     assert got == [[1, 2]] * 2
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("model", "body", "other"),
     [
@@ -504,6 +511,7 @@ def containers(items):
     return st.lists(items) | st.dictionaries(keys, items) | items.map(lambda item: Envelope(content=item))
 
 
+@pytest.mark.sweep
 @given(st.recursive(st.integers() | st.floats() | st.text(), containers, max_leaves=10))
 def test_an_iterator_in_a_model_is_found_beside_any_other_values_and_stays_unread(other):
     items = numbers()

@@ -36,6 +36,7 @@ def task_returning(worker, value, annotation=...):
     return worker.task(result_seconds=60)(give)
 
 
+@pytest.mark.sweep
 @given(arrays.arrays(DTYPES, arrays.array_shapes(min_dims=0, min_side=0, max_side=3)), st.booleans())
 def test_an_array_is_stored_like_its_list(array, is_transposed):
     array = array.T if is_transposed else array
@@ -45,6 +46,7 @@ def test_an_array_is_stored_like_its_list(array, is_transposed):
     assert handed.has_nan == (not np.isfinite(array).all())
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("value", "annotation", "expected"),
     [
@@ -77,6 +79,7 @@ async def test_numbers_reach_the_caller_and_the_next_step_without_a_warning(
     assert [text for text in caplog.messages if "result" in text] == []
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "value",
     [
@@ -98,6 +101,7 @@ async def test_an_array_that_json_would_change_is_no_result(client, value):
         await job.aresult()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("split", [lambda photo: photo, list], ids=["whole", "in rows"])
 def test_an_oversized_array_is_refused_before_it_is_converted(split):
     photo = split(np.zeros((1500, 2000, 3), dtype="uint8"))
@@ -158,6 +162,7 @@ def test_an_argument_is_still_refused():
         store.enqueue(np.ones(2, dtype="float32"))
 
 
+@pytest.mark.sweep
 def test_a_result_without_json_does_not_import_numpy():
     program = """
 import contextlib, sys

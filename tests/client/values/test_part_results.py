@@ -46,6 +46,7 @@ def steps(worker, value):
     return give, take, received
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("result_seconds", [0, 60])
 @pytest.mark.parametrize("value", LOSSY)
 @with_memory_node
@@ -74,6 +75,7 @@ async def test_guard_the_next_step_of_a_part_gets_an_intact_result(client):
     assert received == [Order()]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("value", LOSSY)
 def test_a_recorder_refuses_a_result_that_the_next_step_of_a_part_would_lose(value):
     worker = Worker()
@@ -87,6 +89,7 @@ def test_a_recorder_refuses_a_result_that_the_next_step_of_a_part_would_lose(val
     assert received == []
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("then", "runs"), OTHER_STEPS.values(), ids=OTHER_STEPS)
 @pytest.mark.parametrize("value", LOSSY)
 def test_guard_a_recorder_takes_a_result_that_only_a_batch_reads(value, then, runs):

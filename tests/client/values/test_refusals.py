@@ -55,6 +55,7 @@ def nested_bytes_as_text() -> Version:
     return Version(b"abc")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("work", "attempts", "reason"),
     [
@@ -81,6 +82,7 @@ async def test_a_job_is_retried_after_its_first_refused_report(client):
     assert await run(client, lambda delivery: delivery.report("x" * (1 if delivery.failures else 20_000))) == (2, [])
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_a_job_may_catch_a_refusal_in_any_attempt(client):
     async def work(delivery):
@@ -128,6 +130,7 @@ class Price(pydantic.BaseModel):
         return euros * 100
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("kind", "cents"), [(Charge, 42), (Price, 4200)])
 @with_memory_node
 async def test_a_checkpoint_that_converts_a_dict_is_equal_in_each_attempt(client, kind, cents):
@@ -146,6 +149,7 @@ async def test_a_checkpoint_that_converts_a_dict_is_equal_in_each_attempt(client
     assert got[0]["cents"] == cents
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_task", [False, True], ids=["handler", "task"])
 @pytest.mark.parametrize(
     ("annotation", "result", "is_refused"),
@@ -213,6 +217,7 @@ def _decorated_yield(note_call):
     return decorated
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_task", [False, True], ids=["handler", "task"])
 @pytest.mark.parametrize(("make", "calls"), [(_returning_generator, 1), (_decorated_yield, 3)])
 @with_memory_node

@@ -89,6 +89,7 @@ def complaint(seed, road, events):
     return None if len(events["arrived"]) == arrivals else f"it has arrived {len(events['arrived'])} times"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("mode", "seeds"), list(runs()))
 async def test_a_value_arrives_as_it_was_handed_over_or_is_refused(mode, seeds, tmp_path, monkeypatch):
     arguments = [mode, list(seeds), str(tmp_path / "journal")]

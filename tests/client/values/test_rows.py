@@ -140,6 +140,7 @@ def passed_on(value, returns=..., takes=Any):
     return got
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("returns", "takes"), [(..., Any), (Bill, Bill), (Bill, Amount), (list[Bill], Any)])
 @with_memory_node
 async def test_a_row_that_a_commit_has_unloaded_reaches_no_next_step_and_no_caller(client, engine, returns, takes):
@@ -158,6 +159,7 @@ async def test_a_row_that_a_commit_has_unloaded_reaches_no_next_step_and_no_call
         await alone.aresult()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("returns", [..., Bill])
 @with_memory_node
 async def test_a_batch_completes_although_its_parts_return_unloaded_rows(client, engine, returns, caplog):
@@ -182,6 +184,7 @@ def test_the_only_warning_about_a_partly_loaded_row_names_its_column(engine, bui
     assert f"instead: Bill.{column}." in warning
 
 
+@pytest.mark.sweep
 @settings(max_examples=25)
 @given(columns=st.sets(st.sampled_from(["status", "cents", "revision", "secret"])), place=st.integers(0, 3))
 def test_a_warning_names_exactly_the_columns_that_the_stored_result_lacks(engine, columns, place):
@@ -199,6 +202,7 @@ def test_a_warning_names_exactly_the_columns_that_the_stored_result_lacks(engine
     assert named == STORED.keys() - stored.keys()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("takes", [Any, dict[str, int | str], Plain, Strict, Packed])
 def test_a_partly_loaded_row_reaches_every_kind_of_step_with_its_own_keys_only(engine, takes):
     [received] = passed_on(loaded_without(engine, "cents"), Bill, takes)
@@ -213,6 +217,7 @@ class Charge:
     cents: int = 0
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("takes", "runs"), [(Charge, 0), (Plain, 1), (Bill, 1)])
 @with_memory_node
 async def test_a_next_task_gets_no_default_for_an_unloaded_column_and_no_warning(client, engine, takes, runs, caplog):
@@ -291,6 +296,7 @@ def as_argument(row):
     return got[0]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("road", [as_result, as_next_task, as_next_handler, as_next_step_of_a_part, as_checkpoint])
 def test_an_unloaded_column_arrives_unloaded(engine, road):
     received = road(loaded_without(engine, "cents"))
@@ -359,6 +365,7 @@ def handler_for(kind):
     return Worker().handler("bills")(take)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("build", [committed, lambda engine: loaded_without(engine, "cents")], ids=["all", "one"])
 @pytest.mark.parametrize(
     "send",
@@ -669,6 +676,7 @@ HOLDERS = [
 ]
 
 
+@pytest.mark.sweep
 @settings(max_examples=50)
 @given(st.lists(st.sampled_from(HOLDERS), max_size=4))
 def test_a_row_is_found_at_any_depth_even_in_a_value_that_contains_itself(holders):

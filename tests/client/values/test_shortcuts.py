@@ -82,6 +82,7 @@ def wrapped(value, layers):
     return value
 
 
+@pytest.mark.sweep
 @settings(max_examples=200)
 @given(st.sampled_from(["text", 197, 0.5, None, date(2027, 1, 4), b"", bytearray(b"a"), Magic.PNG]), holders)
 def test_no_value_with_bytes_counts_as_lacking_them(leaf, layers):
@@ -93,6 +94,7 @@ def test_no_value_with_bytes_counts_as_lacking_them(leaf, layers):
         assert lacks_bytes
 
 
+@pytest.mark.sweep
 @settings(max_examples=100)
 @given(seeds)
 def test_both_searches_for_bytes_refuse_the_same_results(seed):
@@ -129,6 +131,7 @@ def test_bytes_for_text_are_refused_in_the_last_of_many_records(text, counts):
         check.refuse_base64(value, to_json(value), ValueType(list[Line]), "caller")
 
 
+@pytest.mark.sweep
 @settings(max_examples=200)
 @given(st.sampled_from([Account, date.today]), holders, st.booleans())
 def test_the_search_by_classes_finds_a_row_whenever_the_search_by_objects_does(create, layers, has_cycle):
@@ -140,6 +143,7 @@ def test_the_search_by_classes_finds_a_row_whenever_the_search_by_objects_does(c
     assert records.holds_row(value) == any(isinstance(each, Account) for each in records.objects_in(value))
 
 
+@pytest.mark.sweep
 @settings(max_examples=25)
 @given(st.sets(st.sampled_from(["id", "name", "cents"])))
 def test_a_row_has_the_unloaded_attributes_that_its_state_names(expired):
@@ -175,6 +179,7 @@ def write_then_read(value_type, value):
     return RoundTrip(plain, value_type.read(plain))
 
 
+@pytest.mark.sweep
 @settings(max_examples=60)
 @given(seeds.map(lambda seed: 2 * seed + 1))  # these samples use pydantic
 def test_an_argument_that_is_read_once_is_sent_or_refused_like_one_that_is_read_again(seed):

@@ -85,6 +85,7 @@ def test_a_client_that_names_no_server_gets_the_new_certificate_too(authority: C
     assert shaken(server, client, None)[0] == serial(authority)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("broken", ["cert", "key", "both", "half", "gone", "open"])
 def test_unusable_files_change_nothing_and_are_reported(authority: CertificateAuthority, broken: str) -> None:
     side = Certificates(files(authority), mutual=True)

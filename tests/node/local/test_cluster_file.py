@@ -30,6 +30,7 @@ def count_up(folder: Path, node: str) -> None:
             state.node(node).pid = (state.node(node).pid or 0) + 1
 
 
+@pytest.mark.sweep
 def test_readers_find_a_complete_file_and_no_change_is_lost(tmp_path: Path) -> None:
     file = new_file(tmp_path)
     writers = [threading.Thread(target=count_up, args=(tmp_path, node)) for node in ("n1", "n1", "n2")]

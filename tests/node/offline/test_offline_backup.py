@@ -244,6 +244,7 @@ def test_the_backup_can_go_to_standard_output(tmp_path: Path, capfdbinary: pytes
     assert b"The log was replayed to its end." in printed.err
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "made", [*MADE, *sorted(FORMATS.glob("*/closed"))], ids=lambda made: str(made.relative_to(FORMATS))
 )
@@ -273,6 +274,7 @@ def test_folders_that_were_restored_from_different_backups_are_not_combined(tmp_
         backup(first, second)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("cluster", ["c1", "unknown"])
 @pytest.mark.parametrize("damage", ["a wrong byte", "no segment", "no log folder"])
 def test_intact_tables_are_saved_without_their_log(tmp_path: Path, backup: Backup, damage: str, cluster: str) -> None:
@@ -310,6 +312,7 @@ def test_a_log_with_damage_in_the_middle_is_not_reported_as_complete(tmp_path, b
     assert capsys.readouterr().out.splitlines()[-1].startswith("The log could not be read to its end")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(20))
 def test_a_backup_succeeds_only_if_it_has_every_message(tmp_path: Path, backup: Backup, seed: int) -> None:
     """Two of three nodes have confirmed all messages. Any folder may be left out, or have a damaged log."""

@@ -57,6 +57,7 @@ def test_a_folder_is_described(tmp_path: Path) -> None:
     assert (found.configuration, found.clocks, found.exclusion) == (learner, Clocks(9, 10), "")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("made", MADE, ids=[made.name for made in MADE])
 def test_a_look_at_released_data_changes_nothing(tmp_path: Path, made: Path) -> None:
     folder = tmp_path / "n1"
@@ -254,6 +255,7 @@ def test_the_recovery_of_a_standby_prints_its_recovery_point_and_the_next_steps(
     assert (configuration.voters, configuration.standbys) == (("n1",), ())
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("members", ['[members]\nn2 = "h:2"', 'members = {n2 = "h:2"}', 'members = "n2=h:2"'])
 @pytest.mark.parametrize(("encoding", "newline"), [("utf-8", "\n"), ("utf-8-sig", "\r\n")])
 def test_a_recovery_updates_the_settings_file(tmp_path: Path, members: str, encoding: str, newline: str) -> None:

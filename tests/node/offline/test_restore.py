@@ -133,6 +133,7 @@ def test_an_existing_cluster_is_not_changed(file: Path, tmp_path: Path) -> None:
     assert caught.value.code is Exit.FOLDER_IN_USE
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("error", [OSError(errno.ENOSPC, "No space left on device"), KeyboardInterrupt()])
 def test_a_local_restore_that_fails_leaves_nothing_and_can_be_repeated(
     file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: BaseException

@@ -53,6 +53,7 @@ def write_backup(tables: Driver, folder: Path) -> Path:
     return folder / "backup"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(30))
 def test_a_restored_cluster_has_exactly_the_tokens_that_were_not_revoked(seed: int) -> None:
     """Some tokens are in the backup, and some in a `first_token_file`, from which the new cluster creates them."""
@@ -88,6 +89,7 @@ def test_a_restore_revokes_the_named_tokens_and_lists_the_others(
     assert stored_token_ids(tmp_path / "new" / node_folder) == {SHOP, EXPIRED}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("options", [[], ["--revoke="]])
 def test_a_backup_without_tokens_is_restored_without_a_word_about_them(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], options: list[str]

@@ -29,6 +29,7 @@ def files(draw):
     return "".join(draw(st.permutations([*lines, members])))
 
 
+@pytest.mark.sweep
 @given(files(), st.lists(st.sampled_from(["n1", "n2", "eu.n3"]), min_size=1), st.booleans())
 def test_any_layout_gets_the_new_cluster_and_keeps_its_other_settings_and_comments(text, names, join):
     members = dict.fromkeys(names, "[::1]:8701")

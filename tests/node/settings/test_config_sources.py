@@ -194,6 +194,7 @@ def test_a_node_that_joins_may_know_the_one_that_it_replaces_by_the_same_address
     assert load(NEEDED | {"members": "n0=a:1,n1=a:1,n2=b:1", "join": "true"}, {}).join
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("name", "value"),
     [
@@ -227,6 +228,7 @@ def test_a_wrong_value_is_refused_with_the_place_and_the_value(name: str, value:
         assert refusal(needed, {variable(name): value}).startswith(f"{variable(name)} is {value!r}: expected ")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("text", "words"),
     [
@@ -270,6 +272,7 @@ def test_a_missing_required_setting_is_named(name: str) -> None:
     assert variable(name) in line
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("given", "words"),
     [

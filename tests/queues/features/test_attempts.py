@@ -45,6 +45,7 @@ def test_an_epoch_of_another_cluster_is_refused(driver):
     assert not deletes(driver, Attempt(1, 1, 0))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(3))
 def test_a_revoked_attempt_stays_invalid_when_its_record_is_dropped(driver, monkeypatch, seed):
     monkeypatch.setattr(attempts, "EPOCH_REVOCATIONS_MAX", 3)

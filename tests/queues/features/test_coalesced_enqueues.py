@@ -32,6 +32,7 @@ def singles(ids: list[str], keep_ms: int = KEEP_MS, dedup_ids: list[str | None] 
     return EnqueueSingles(QUEUE, EnqueuePart(0, None, blob(*[b"1"] * len(ids)), dedup_ids=dedup_ids), ids, keep_ms)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("earlier_keep_ms", [KEEP_MS, 900_000])
 @pytest.mark.parametrize("keep_ms", [KEEP_MS, 900_000])
 @pytest.mark.parametrize("has_dedup_ids", [False, True])

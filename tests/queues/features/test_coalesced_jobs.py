@@ -41,6 +41,7 @@ def with_messages_of_all_kinds(options: dict[str, int]) -> Driver:
     return driver
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("options", [{}, {"max_leased": 9}])
 @pytest.mark.parametrize("keep_ms", [KEEP_MS, 900_000])
 def test_replies_and_tables_equal_those_of_separate_commands(options: dict[str, int], keep_ms: int) -> None:
@@ -138,6 +139,7 @@ def test_the_shared_reply_describes_all_messages_as_one_lease_would(count: int) 
     assert shared == SinglesLeased(1, last_id, single.ranges, single.deadline_ms, replies=shared.replies)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "command",
     [

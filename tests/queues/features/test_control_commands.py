@@ -88,6 +88,7 @@ def test_a_backup_restored_twice_never_repeats_a_receipt(driver: Driver, elapsed
     assert driver.settle(late, 0) == [GONE]
 
 
+@pytest.mark.sweep
 def test_lease_ids_stay_exact_in_json_for_a_million_incarnations() -> None:
     last_lease = 0
     for _ in range(1 << 20):

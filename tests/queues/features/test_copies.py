@@ -83,6 +83,7 @@ def test_only_copies_are_recorded_and_without_their_content(driver):
     assert (bool(stored), b"secret" in stored, b"copy" in stored) == (True, False, False)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("clock", "lead_ms", "outcome", "bodies"),
     [

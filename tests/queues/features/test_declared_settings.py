@@ -35,6 +35,7 @@ def wait(driver: Driver, ms: int) -> None:
     driver.wall_ms += ms
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(20))
 def test_of_two_releases_the_stricter_wins_while_it_runs_and_nothing_flaps(driver: Driver, seed: int) -> None:
     random = Random(seed)

@@ -46,6 +46,7 @@ def wait(driver: Driver, ms: int) -> None:
     list(steps(driver, ms))
 
 
+@pytest.mark.sweep
 def test_the_checks_of_a_step_rewrite_neighbouring_records() -> None:
     driver = Driver()
     for first in range(0, 200, 20):
@@ -84,6 +85,7 @@ def test_before_the_upgrade_a_name_is_checked_whenever_its_age_has_doubled() -> 
     assert [(ms - began_ms) / MINUTE_MS for ms in steps(driver, 20 * MINUTE_MS)] == [1, 2, 4, 8, 16]
 
 
+@pytest.mark.sweep
 @settings(max_examples=30)
 @given(
     version=st.sampled_from([OLD, versions.VERSION_MAX]),

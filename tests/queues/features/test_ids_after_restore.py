@@ -27,6 +27,7 @@ def work(cluster: Driver) -> list[Id]:
     return ids + send(cluster) + send(cluster, f"default/new{cluster.index}")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("version", [1, 10, 11])
 @pytest.mark.machine_version(1)
 def test_no_id_is_issued_twice_by_repeated_restores_and_restores_of_restores(driver: Driver, version: int) -> None:
@@ -43,6 +44,7 @@ def test_no_id_is_issued_twice_by_repeated_restores_and_restores_of_restores(dri
     assert all(identifiers.parse_message_id(identifiers.message_id(*one)) == one for one in ids)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("made", MADE, ids=[made.name for made in MADE])
 def test_the_first_id_after_the_restore_of_a_backup_of_any_version_is_new(made: Path, tmp_path: Path) -> None:
     head = snapshot.load(made / "backup.raftq", tmp_path / "tables")

@@ -72,6 +72,7 @@ LEASE_ENDS: dict[str, Callable[[Driver, Leased], Any]] = {
 }
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("how", LEASE_ENDS)
 def test_each_end_of_a_lease_wakes_one_long_poll(driver: Driver, how: str) -> None:
     define(driver, 3, max_failures=1 if how == "expiry" else None)

@@ -78,6 +78,7 @@ def test_a_release_only_makes_a_pause_longer_and_at_most_an_hour(driver: Driver)
         assert remaining_ms(driver) == expected_ms
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("partitions", [None, 2])
 @pytest.mark.parametrize("kind", [DefineQueue, PauseQueue, PauseQueueBy])
 @pytest.mark.parametrize("is_first", [True, False])

@@ -183,6 +183,7 @@ def test_a_purge_in_the_entry_of_its_messages(driver: Driver) -> None:
     assert driver.lease().ranges == [LeasedRange(0, 3, 2, 1, 0)]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("number", range(1, 10))
 def test_a_waiting_message_can_be_deleted_from_any_position(driver: Driver, number: int) -> None:
     for first in (1, 4, 7):
@@ -196,6 +197,7 @@ def test_a_waiting_message_can_be_deleted_from_any_position(driver: Driver, numb
     assert [int(body) for body in driver.bodies(driver.lease())] == left[4:]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("number", range(1, 10))
 def test_a_message_can_be_deleted_before_and_after_the_head(driver: Driver, number: int) -> None:
     for first in (1, 4, 7):

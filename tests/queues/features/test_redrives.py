@@ -119,6 +119,7 @@ def test_a_redrive_with_a_filter_takes_messages_from_the_middle(driver: Driver) 
     assert len(bodies(driver, DEAD)) == 12
 
 
+@pytest.mark.sweep
 def test_a_redrive_moves_only_messages_that_existed_at_its_start(driver: Driver) -> None:
     die(driver, *[b"%d" % number for number in range(300)])
     driver.do(Redrive(DEAD))

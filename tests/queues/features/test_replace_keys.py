@@ -49,6 +49,7 @@ def test_a_duplicate_replaces_nothing(driver: Driver) -> None:
     assert left(driver) == [b"1"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", [Nack, Release, Reject])
 def test_a_superseded_message_is_removed_when_it_returns(driver: Driver, kind: type) -> None:
     driver.do(DefineQueue(QUEUE, QueueSettings(dead_letter_queue="default/dead", max_failures=1)))

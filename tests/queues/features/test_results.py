@@ -221,6 +221,7 @@ def test_a_redriven_message_that_was_purged_has_no_end(driver: Driver) -> None:
     assert end(driver, 1) is None
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("way", "reason"),
     [

@@ -54,6 +54,7 @@ ENDS = {
 }
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("end", ENDS)
 def test_only_the_started_job_of_a_lease_becomes_a_dead_letter(driver, end):
     ENDS[end](driver, start_one_of_three(driver))
@@ -64,6 +65,7 @@ def test_only_the_started_job_of_a_lease_becomes_a_dead_letter(driver, end):
     assert not driver.keys(STARTED)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("end", ENDS)
 def test_a_started_job_that_was_cancelled_is_removed(driver, end):
     receipts = start_one_of_three(driver)
@@ -131,6 +133,7 @@ def extend(driver, receipts, reason):
     driver.restart()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("end", ENDS)
 def test_a_job_whose_start_is_withdrawn_returns_to_its_queue(driver, end):
     receipts = start_one_of_three(driver)

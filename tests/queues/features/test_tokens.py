@@ -80,6 +80,7 @@ def test_the_same_token_twice_is_one(three: Driver) -> None:
     assert len(ids(three)) == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("field", "value"),
     [

@@ -102,6 +102,7 @@ def test_a_message_that_returns_holds_its_id_again_unless_another_has_it(driver:
     assert enqueue(driver, "leased", "a") == [(0, 2, True)]
 
 
+@pytest.mark.sweep
 @each_end
 @pytest.mark.parametrize("way", ["ack", "reject", "delete", "cancel", "purge", "purge with ids", "delete queue"])
 def test_the_id_is_free_when_the_message_is_gone(driver: Driver, until: str, way: str) -> None:
@@ -184,6 +185,7 @@ def test_an_id_stays_within_a_partition(driver: Driver) -> None:
     assert again == [(*message[:3], True) for message in first]
 
 
+@pytest.mark.sweep
 @each_end
 def test_an_edited_job_keeps_its_id(driver: Driver, until: str) -> None:
     enqueue(driver, until, "a")
@@ -222,6 +224,7 @@ def test_older_machine_versions_keep_such_an_id_for_the_window() -> None:
     assert driver.do(message).messages() == [(1, *AGAIN)]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("version", "copies"), [(versions.EARLIER_ID_HOLDERS, 2), (versions.EARLIER_ID_HOLDERS - 1, 11)]
 )
@@ -253,6 +256,7 @@ def test_an_earlier_holder_blocks_duplicates_only_while_it_waits(driver: Driver)
     assert not driver.keys(HELD_ID)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("running", "keys"), [(1, 2), (EARLIER_HOLDERS_MAX + 2, EARLIER_HOLDERS_MAX + 1)])
 def test_the_records_of_earlier_holders_are_reused_and_limited(driver: Driver, running: int, keys: int) -> None:
     leases = []

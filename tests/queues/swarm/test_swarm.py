@@ -51,6 +51,7 @@ def test_every_message_option_is_generated() -> None:
     assert set(tagged_subclasses(commands.MessageOption)) == messages.OPTIONS.keys()
 
 
+@pytest.mark.sweep
 def test_every_limit_is_shrunk_or_known_to_split_no_work() -> None:
     assert limits.unclassified() == [], "add them to STEP_LIMITS or FIXED in tests/queues/swarm/limits.py"
     assert (limits.STEP_LIMITS.keys() | limits.FIXED) - limits.constants().keys() == set()

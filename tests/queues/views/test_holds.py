@@ -96,6 +96,7 @@ class Run:
             self.leases.append((reply, len(delivered)))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seeds", [range(8), pytest.param(range(8, 60), marks=pytest.mark.slow)], ids=["few", "many"])
 def test_a_lease_delivers_exactly_the_messages_without_holds(seeds, monkeypatch):
     monkeypatch.setattr(group_limits, "REGROUPED_MAX", 1)  # so that leases meet groups that still have an old limit

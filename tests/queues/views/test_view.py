@@ -188,6 +188,7 @@ def size_of(driver: Driver, leased: Leased) -> int:
     return sum(len(one.data) for one in driver.machine.deliveries(leased) if one is not None)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("groups", [None, 1000])
 def test_the_size_of_the_next_messages_is_known_before_they_are_leased(driver: Driver, groups: int | None) -> None:
     driver.do(DefineQueue(QUEUE, QueueSettings(max_leased_per_group=groups)))

@@ -42,6 +42,7 @@ def wait_at(leader):
     return sum(type(one.waiter) is ForwardedProposal for queue in queues for one in queue.proposals)
 
 
+@pytest.mark.sweep
 async def test_a_follower_enqueues_leases_acks_and_reads(tmp_path):
     async with pair(tmp_path) as (_, leader, follower):
         for number in range(20):
@@ -61,6 +62,7 @@ async def test_a_follower_enqueues_leases_acks_and_reads(tmp_path):
         assert await drain(follower) == [b"%d" % number for number in range(5, 20)]
 
 
+@pytest.mark.sweep
 async def test_commands_of_one_client_keep_their_order_through_a_follower(tmp_path):
     async with pair(tmp_path, entry_bytes=300) as (_, leader, follower):
         bodies = [b"%04d" % number for number in range(500)]
@@ -90,6 +92,7 @@ async def test_a_command_is_refused_at_once_while_there_is_no_leader(tmp_path):
                 ask()
 
 
+@pytest.mark.sweep
 async def test_a_lease_that_finds_nothing_takes_no_log_entry(tmp_path):
     async with pair(tmp_path) as (_, leader, follower):
         await follower.propose(enqueue(b"1"))
@@ -101,6 +104,7 @@ async def test_a_lease_that_finds_nothing_takes_no_log_entry(tmp_path):
         assert commands.encode(lease()) not in proposed
 
 
+@pytest.mark.sweep
 async def test_the_leader_checks_the_token_of_a_follower_s_client_again(tmp_path):
     async with pair(tmp_path) as (_, leader, follower):
         await until(lambda: leader.stale().version >= 3)
@@ -125,6 +129,7 @@ async def test_the_leader_checks_the_token_of_its_own_client_when_it_admits_a_co
         assert await drain(leader) == [b"1"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_forwarded", [False, True])
 async def test_a_new_leader_applies_earlier_revocations_before_it_appends_a_command(tmp_path, is_forwarded):
     async with pair(tmp_path) as (_, leader, follower):
@@ -157,6 +162,7 @@ async def test_refusals_of_the_leader_reach_the_client_of_a_follower(tmp_path):
             await follower.propose(enqueue(b"1"))
 
 
+@pytest.mark.sweep
 async def test_a_command_that_fits_no_frame_is_refused_on_every_node(tmp_path, monkeypatch):
     monkeypatch.setattr(replica, "COMMAND_BYTES_MAX", 1000)
     async with pair(tmp_path) as (_, leader, follower):
@@ -211,6 +217,7 @@ async def test_each_command_through_followers_ends_once_when_leaders_die(tmp_pat
         assert len(done) + len(refused) + len(unknown) == 8 * 150
 
 
+@pytest.mark.sweep
 async def test_a_restarted_follower_gets_no_answers_to_commands_of_its_earlier_process(tmp_path):
     async with pair(tmp_path) as (cluster, leader, follower):
         batch, leader._applier._append_entry = leader._applier._append_entry, lambda _clocks: None
@@ -239,6 +246,7 @@ async def test_commands_that_come_again_after_a_loss_are_applied_once(tmp_path):
         assert await drain(leader) == [b"1", b"2"]
 
 
+@pytest.mark.sweep
 async def test_a_leader_refuses_no_command_that_another_leader_has_taken(tmp_path):
     async with pair(tmp_path) as (cluster, leader, follower):
         await follower.propose(enqueue(b"0"))
@@ -255,6 +263,7 @@ async def test_a_leader_refuses_no_command_that_another_leader_has_taken(tmp_pat
         assert await drain(leader) == [b"%d" % number for number in range(6)]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("first", [1, 1 << 60])
 async def test_a_last_frame_of_a_dead_process_says_nothing_about_the_next_one(tmp_path, first):
     async with pair(tmp_path) as (cluster, leader, follower):
@@ -275,6 +284,7 @@ async def test_a_last_frame_of_a_dead_process_says_nothing_about_the_next_one(tm
             await again.propose(enqueue(b"3"))
 
 
+@pytest.mark.sweep
 async def test_a_restarted_follower_takes_no_answer_to_a_question_of_its_earlier_process(tmp_path):
     async with pair(tmp_path) as (cluster, _, follower):
         await follower.read()
@@ -376,6 +386,7 @@ async def standstill(leader, follower):
             commit(*arguments)
 
 
+@pytest.mark.sweep
 async def test_leases_for_a_slow_follower_fit_frames_however_many_share_an_entry(tmp_path, monkeypatch):
     async with pair(tmp_path) as (_, leader, follower):
         for _ in range(12):

@@ -29,6 +29,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.plants_defects
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("size", "at", "method"), [(3, "n1", "apply"), (3, "n2", "end_entry"), (1, "n1", "apply")])
 async def test_a_failed_entry_is_voided_as_a_whole_and_none_of_its_commands_is_answered(
     tmp_path: Path, size: int, at: str, method: str
@@ -56,6 +57,7 @@ async def test_a_failed_entry_is_voided_as_a_whole_and_none_of_its_commands_is_a
         assert BAD not in repr(logs)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("method", "at"), [("deliveries", "n1"), ("deliveries", "n2"), ("end_entry", "n1")])
 async def test_an_entry_that_fails_once_is_applied_and_a_digest_follows(tmp_path: Path, method: str, at: str) -> None:
     async with cluster_in(tmp_path) as cluster:
@@ -70,6 +72,7 @@ async def test_an_entry_that_fails_once_is_applied_and_a_digest_follows(tmp_path
         await until(lambda: commands_in(leader, commands.TakeDigest()))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("at", ["n1", "n2"])
 async def test_an_owner_whose_deliveries_keep_failing_is_quarantined(tmp_path: Path, at: str) -> None:
     async with cluster_in(tmp_path) as cluster:
@@ -131,6 +134,7 @@ async def test_a_rollback_keeps_the_changes_of_a_running_checkpoint(tmp_path: Pa
         submit(*withheld[0])
 
 
+@pytest.mark.sweep
 async def test_the_cluster_waits_for_an_unreachable_member_and_serves_no_client(tmp_path: Path) -> None:
     async with cluster_in(tmp_path) as cluster:
         await cluster.kill("n3")
@@ -152,6 +156,7 @@ async def test_the_cluster_waits_for_an_unreachable_member_and_serves_no_client(
         await cluster.agree_on("first")
 
 
+@pytest.mark.sweep
 async def test_a_member_that_restarts_with_a_fix_keeps_its_promise(tmp_path: Path) -> None:
     async with cluster_in(tmp_path) as cluster:
         leader = cluster.running["n1"]
@@ -179,6 +184,7 @@ async def test_a_node_that_replays_its_log_skips_the_voided_entries(tmp_path: Pa
         await cluster.agree_on("first", "after")
 
 
+@pytest.mark.sweep
 async def test_a_halted_leader_hands_over_to_a_member_that_has_passed_and_retries_after_its_upgrade(
     tmp_path: Path,
 ) -> None:
@@ -201,6 +207,7 @@ async def test_a_halted_leader_hands_over_to_a_member_that_has_passed_and_retrie
         assert not voided(leader)
 
 
+@pytest.mark.sweep
 async def test_promises_from_before_a_retry_do_not_count(tmp_path: Path) -> None:
     async with cluster_in(tmp_path) as cluster:
         cluster.plant()
@@ -217,6 +224,7 @@ async def test_promises_from_before_a_retry_do_not_count(tmp_path: Path) -> None
             await leader.void(old.index)
 
 
+@pytest.mark.sweep
 async def test_a_person_voids_without_an_unreachable_member_whose_folder_is_then_fenced(tmp_path: Path) -> None:
     async with cluster_in(tmp_path) as cluster:
         await cluster.kill("n3")
@@ -234,6 +242,7 @@ async def test_a_person_voids_without_an_unreachable_member_whose_folder_is_then
         assert isinstance(cluster.fatal["n3"], Excluded)
 
 
+@pytest.mark.sweep
 async def test_a_member_that_was_removed_after_the_entry_must_be_named_and_an_incarnation_is_kept(
     tmp_path: Path,
 ) -> None:
@@ -265,6 +274,7 @@ async def test_a_version_switch_among_the_voided_commands_is_proposed_again(tmp_
         assert node._applier.machine.version == 99
 
 
+@pytest.mark.sweep
 async def test_a_recovered_node_keeps_its_promise_and_needs_a_decision_about_the_lost_members(tmp_path: Path) -> None:
     async with cluster_in(tmp_path) as cluster:
         await cluster.kill("n3")
@@ -287,6 +297,7 @@ async def test_a_recovered_node_keeps_its_promise_and_needs_a_decision_about_the
         await cluster.agree_on("first", "incarnate")
 
 
+@pytest.mark.sweep
 async def test_a_snapshot_from_a_leader_that_has_passed_ends_a_promise(tmp_path: Path) -> None:
     async with cluster_in(tmp_path, flow=Flow(lag_bytes=64 * 1024), checkpoint_pause=0.01) as cluster:
         cluster.plant("n3")
@@ -312,6 +323,7 @@ async def test_a_node_that_has_applied_a_voided_entry_stops(tmp_path: Path) -> N
         assert isinstance(cluster.fatal["n1"], Diverged)
 
 
+@pytest.mark.sweep
 async def test_a_member_that_is_added_later_starts_from_a_snapshot_past_the_void(tmp_path: Path) -> None:
     async with cluster_in(tmp_path, 1) as cluster:
         cluster.plant()
@@ -357,6 +369,7 @@ async def test_a_follower_applies_only_entries_that_are_on_its_disk(tmp_path: Pa
         assert min(applied) >= index
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("owners", "reason"),
     [([""], "unknown what"), (["a", "a"], "already quarantined"), (["a", "b", "c", "d"], "3 entries were")],
@@ -398,6 +411,7 @@ async def test_a_halted_node_knows_that_its_leader_has_passed_at_a_version_witho
         assert "Keep n1" in halted.status().halt.advice
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("error", [EnvironmentDamaged, OSError, UnknownCommand])
 async def test_a_fault_of_the_node_ends_it_without_a_promise(tmp_path: Path, error: type[Exception]) -> None:
     async with cluster_in(tmp_path, 1) as cluster:
@@ -407,6 +421,7 @@ async def test_a_fault_of_the_node_ends_it_without_a_promise(tmp_path: Path, err
         assert not cluster.running["n1"]._applier.halts.promises
 
 
+@pytest.mark.sweep
 async def test_an_exception_before_the_log_refuses_only_that_command(tmp_path: Path) -> None:
     async with cluster_in(tmp_path) as cluster:
         for method in ("admit", "guard", "weight_of"):

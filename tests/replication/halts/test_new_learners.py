@@ -22,6 +22,7 @@ async def halt_with_an_absent_learner(cluster):
     return leader
 
 
+@pytest.mark.sweep
 async def test_a_halted_leader_records_a_new_learner_and_voids_with_its_promise(tmp_path):
     async with cluster_in(tmp_path) as cluster:
         leader = await halt_with_an_absent_learner(cluster)

@@ -12,6 +12,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.plants_defects
 
 
+@pytest.mark.sweep
 async def test_the_time_of_a_halt_does_not_count_against_a_lease(tmp_path):
     async with cluster_in(tmp_path) as cluster:
         leader = cluster.running["n1"]
@@ -46,6 +47,7 @@ async def test_the_time_that_an_entry_takes_to_fail_does_not_count_against_a_lea
         assert cluster.running["n1"]._clock.now().lease_ms < 3_600_000
 
 
+@pytest.mark.sweep
 async def test_a_memory_error_halts_the_cluster_until_a_person_voids_the_entry(tmp_path):
     async with cluster_in(tmp_path) as cluster:
         leader = cluster.running["n1"]
@@ -59,6 +61,7 @@ async def test_a_memory_error_halts_the_cluster_until_a_person_voids_the_entry(t
         await cluster.agree_on("first")
 
 
+@pytest.mark.sweep
 async def test_one_node_that_lacks_memory_keeps_the_others_from_voiding(tmp_path):
     async with cluster_in(tmp_path) as cluster:
         cluster.plant("n1", "n2")
@@ -67,6 +70,7 @@ async def test_one_node_that_lacks_memory_keeps_the_others_from_voiding(tmp_path
         assert (await cluster.halted("n1", "n2", "n3")).reason == "n3 may only lack memory"
 
 
+@pytest.mark.sweep
 async def test_a_node_that_alone_lacks_memory_keeps_its_data_and_continues_after_a_restart(tmp_path):
     async with cluster_in(tmp_path) as cluster:
         cluster.plant("n3", error=MemoryError)
@@ -109,6 +113,7 @@ async def halt_n3_and_then_the_cluster(cluster, error=KeyError):
     return early.index, await cluster.halted("n1", "n2", "n3")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("at", ["n1", "n2"])
 async def test_the_halt_of_the_leader_is_reported_rather_than_an_earlier_one(tmp_path, at):
     async with cluster_in(tmp_path) as cluster:
@@ -119,6 +124,7 @@ async def test_the_halt_of_the_leader_is_reported_rather_than_an_earlier_one(tmp
         assert summary.command == "raftq cluster void --without n3"
 
 
+@pytest.mark.sweep
 async def test_a_node_that_passes_its_earlier_halt_after_a_restart_lets_the_cluster_void(tmp_path):
     """Its first promise shows that it has not applied the later entry before the restart."""
     async with cluster_in(tmp_path) as cluster:

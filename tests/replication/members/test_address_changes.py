@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from raftq.replication.raft.membership import Configuration, Member, update_addresses
 from tests.replication.replicas import Replicas, drain, enqueue, free_addresses, replicas
 from tests.support.waiting import until
@@ -25,6 +27,7 @@ def test_only_the_folder_of_a_member_moves_it() -> None:
     assert update_addresses(now, uuids={"n1": "guest", "n2": "u2"}, addresses={"n1": "h:9", "n2": "h:8"}) is None
 
 
+@pytest.mark.sweep
 async def test_nodes_that_moved_one_by_one_find_each_other_after_a_restart_of_all(tmp_path: Path) -> None:
     """Their setting `members` still has the first addresses."""
     async with replicas(tmp_path) as cluster:
@@ -44,6 +47,7 @@ async def test_nodes_that_moved_one_by_one_find_each_other_after_a_restart_of_al
         assert await drain(leader) == [b"kept"]
 
 
+@pytest.mark.sweep
 async def test_nodes_that_all_moved_at_once_find_each_other_by_their_settings(tmp_path: Path) -> None:
     async with replicas(tmp_path) as cluster:
         await (await cluster.leader()).propose(enqueue(b"kept"))

@@ -63,6 +63,7 @@ async def with_backups(folder):
             await cluster.kill(name)
 
 
+@pytest.mark.sweep
 async def test_a_node_from_another_backup_is_refused_until_it_is_restored_again(tmp_path):
     async with with_backups(tmp_path) as cluster:
         for name, backup in (("n1", "early"), ("n2", "early"), ("n3", "late")):
@@ -94,6 +95,7 @@ async def test_a_node_without_an_identity_is_admitted_and_then_refuses_what_its_
         await cluster.refusal("n2", "n3")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("name", "replaces"), [("n4", None), ("n3", "n3")])
 async def test_a_new_folder_adopts_the_identity_of_the_cluster(tmp_path, name, replaces):
     async with with_backups(tmp_path) as cluster:

@@ -81,6 +81,7 @@ async def test_empty_nodes_elect_only_a_member_that_has_data(tmp_path: Path) -> 
         assert await grants(node, "vote", last_index=9)
 
 
+@pytest.mark.sweep
 async def test_a_member_with_data_that_keeps_dialing_prevents_the_first_election(tmp_path: Path) -> None:
     """Its refusals are not final while its configuration is uncommitted."""
     async with empty_node(tmp_path, "n2", "n3", "n4") as node:
@@ -90,6 +91,7 @@ async def test_a_member_with_data_that_keeps_dialing_prevents_the_first_election
         assert await campaigns(node, LONG)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("order", [("n1", "n2", "n3"), ("n3", "n2", "n1")], ids=["data first", "data last"])
 async def test_two_emptied_nodes_leave_the_cluster_to_the_one_with_the_data(
     tmp_path: Path, order: tuple[str, ...]

@@ -19,6 +19,7 @@ async def takes_part(folder, *entries, join):
         return {await campaigns(node, LONG), await grants(node, "vote", last_index=9), is_voter}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("entry", [NO_OP, WITHOUT_UUIDS], ids=["first configuration", "later configuration"])
 @pytest.mark.parametrize("has_joined", [False, True])
 async def test_only_a_founder_votes_without_a_recorded_uuid_even_if_join_changes(tmp_path, has_joined, entry):

@@ -154,6 +154,7 @@ async def on_leader(cluster: Replicas, change: Any) -> RaftReplica:
                 return leader
 
 
+@pytest.mark.sweep
 async def test_a_node_joins_catches_up_and_votes(tmp_path: Path) -> None:
     """Connections open and close often here. Two nodes must not keep ending each other's new connection because of
     late news about an old one."""
@@ -171,6 +172,7 @@ async def test_a_node_joins_catches_up_and_votes(tmp_path: Path) -> None:
         assert None not in found.values(), (index, found)
 
 
+@pytest.mark.sweep
 async def test_a_node_that_waits_to_be_added_does_not_disturb_the_cluster(tmp_path: Path) -> None:
     async with replicas(tmp_path) as cluster:
         leader = await cluster.leader()
@@ -181,6 +183,7 @@ async def test_a_node_that_waits_to_be_added_does_not_disturb_the_cluster(tmp_pa
         assert (joiner.status().leader, joiner.status().peers) == (None, [])
 
 
+@pytest.mark.sweep
 async def test_a_dead_node_is_replaced_while_the_cluster_works(tmp_path: Path) -> None:
     async with replicas(tmp_path) as cluster:
         leader = await cluster.leader()
@@ -199,6 +202,7 @@ async def test_a_dead_node_is_replaced_while_the_cluster_works(tmp_path: Path) -
         assert "removed" in str(error)
 
 
+@pytest.mark.sweep
 async def test_a_removed_leader_hands_over_first_and_then_ends(tmp_path: Path) -> None:
     async with replicas(tmp_path) as cluster:
         first = await cluster.leader()
@@ -231,6 +235,7 @@ async def test_a_leader_that_gets_a_new_folder_hands_over_first(tmp_path: Path) 
         assert voters(leader) == sorted({"n1", "n2", "n3"} - {name})
 
 
+@pytest.mark.sweep
 async def test_a_node_with_an_emptied_folder_ends_and_returns_as_a_learner(tmp_path: Path) -> None:
     async with replicas(tmp_path) as cluster:
         leader = await cluster.leader()
@@ -254,6 +259,7 @@ async def test_a_node_with_an_emptied_folder_ends_and_returns_as_a_learner(tmp_p
         await (await cluster.leader()).propose(enqueue(b"2"))
 
 
+@pytest.mark.sweep
 async def test_a_former_leader_with_an_old_copy_of_its_folder_is_refused(tmp_path: Path) -> None:
     """Followers must know how far the log of their leader went."""
     async with replicas(tmp_path) as cluster:
@@ -276,6 +282,7 @@ async def test_a_former_leader_with_an_old_copy_of_its_folder_is_refused(tmp_pat
         assert "Restore its newest folder" in str(cluster.fatal.pop(first))
 
 
+@pytest.mark.sweep
 async def test_a_returning_follower_follows_a_leader_that_it_does_not_know(tmp_path: Path) -> None:
     """n4 and n5 replace n1 and n2 while n3 is down: n3 knows only members that are gone."""
     async with replicas(tmp_path) as cluster:
@@ -303,6 +310,7 @@ async def test_a_returning_follower_follows_a_leader_that_it_does_not_know(tmp_p
         await (await cluster.leader()).propose(enqueue(b"1"))
 
 
+@pytest.mark.sweep
 async def test_a_node_that_started_a_cluster_of_its_own_cannot_join(tmp_path: Path) -> None:
     """It was started without `join` and then added. It would keep its own committed entries, and vote."""
     async with replicas(tmp_path) as cluster:
@@ -371,6 +379,7 @@ async def when_possible(change: Any) -> None:
                 return
 
 
+@pytest.mark.sweep
 async def test_a_node_started_alone_by_mistake_does_not_end_a_working_cluster(tmp_path: Path) -> None:
     cluster = Replicas(tmp_path)
     try:
@@ -390,6 +399,7 @@ async def test_a_node_started_alone_by_mistake_does_not_end_a_working_cluster(tm
             await cluster.kill(name)
 
 
+@pytest.mark.sweep
 async def test_a_node_started_alone_by_mistake_ends_when_another_leader_appends(tmp_path: Path) -> None:
     """Its own entries may have the same terms and indexes: it would keep them, and vote."""
     cluster = Replicas(tmp_path)

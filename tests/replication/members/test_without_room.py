@@ -11,6 +11,7 @@ from tests.replication.standby.standby_cluster import peer
 from tests.support.waiting import until
 
 
+@pytest.mark.sweep
 async def test_a_learner_with_a_full_disk_stops_no_enqueue_and_replaces_no_node_until_it_has_room(tmp_path):
     async with replicas(tmp_path, members_pause=0.02) as cluster:
         leader = await cluster.leader()
@@ -40,6 +41,7 @@ async def test_a_learner_with_a_full_disk_does_not_log_that_the_cluster_refuses_
         assert [line["event"].partition(":")[0] for line in logs] == ["this node cannot become a voter"]
 
 
+@pytest.mark.sweep
 async def test_a_follower_without_room_for_its_snapshot_is_not_ready_and_refuses_reads(tmp_path):
     async with replicas(tmp_path, flow=Flow(lag_bytes=20_000), checkpoint_pause=0.02) as cluster:
         leader, follower = await cluster.leader(), cluster.running["n3"]

@@ -63,6 +63,7 @@ async def test_part_of_a_frame_counts_as_contact(cluster: Cluster) -> None:
     await b.saw("disconnected", "a")
 
 
+@pytest.mark.sweep
 async def test_a_cancelled_name_lookup_reports_no_error(monkeypatch: pytest.MonkeyPatch) -> None:
     """An unplugged node would log each attempt to dial as a defect."""
     cancelled = threading.Event()
@@ -405,6 +406,7 @@ async def test_a_node_that_moved_is_dialed_at_the_address_in_its_hello(cluster: 
     assert len(a.changes()) == 3
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("claimed", ["", "nonsense", "127.0.0.1:99999", "[::1", "x" * 70 + ".y:1", "\0:1"])
 async def test_an_invalid_address_in_a_hello_is_ignored(cluster: Cluster, claimed: str) -> None:
     a = await cluster.start("a", "ab")
@@ -665,6 +667,7 @@ async def test_messages_that_wait_for_a_bulk_connection_are_limited(
     await b.until(lambda: len(b.messages()) == taken)
 
 
+@pytest.mark.sweep
 async def test_small_messages_to_a_slow_node_are_not_dropped(cluster: Cluster, monkeypatch) -> None:
     """A lost wake-up would let a long poll sleep although a message is ready."""
     monkeypatch.setattr(links_module, "UNACKNOWLEDGED_SECONDS", 600)  # a busy machine needs long to fill the buffers
@@ -710,6 +713,7 @@ async def test_a_message_over_the_limit_of_a_frame_is_not_sent_and_ends_nothing(
 # Malformed messages
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("lane", ["main", "bulk", "work"])
 async def test_a_malformed_message_ends_only_its_own_connection(cluster: Cluster, lane: str) -> None:
     a, b = await cluster.pair()
@@ -752,6 +756,7 @@ async def test_too_many_strangers_disconnect_the_oldest(cluster: Cluster, monkey
 # Random failures
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(5))
 async def test_nodes_connect_again_after_random_failures(
     cluster: Cluster, seed: int, monkeypatch: pytest.MonkeyPatch
@@ -894,6 +899,7 @@ _FRAMED = st.binary(max_size=200).map(lambda payload: len(payload).to_bytes(4, "
 _JUNK = st.lists(st.one_of(st.binary(max_size=100), _FRAMED), max_size=5).map(b"".join)
 
 
+@pytest.mark.sweep
 @settings(deadline=None, max_examples=20, suppress_health_check=NOT_CHECKED)
 @given(opening=st.sampled_from([b"", _HELLO]), junk=_JUNK)
 def test_junk_at_the_port_neither_stops_nor_blocks_a_node(opening: bytes, junk: bytes) -> None:

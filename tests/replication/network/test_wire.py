@@ -32,12 +32,14 @@ def test_this_file_has_an_example_of_every_message() -> None:
     assert WHOLE.keys() == MESSAGES.keys()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", WHOLE)
 def test_a_message_arrives_as_it_was_sent(kind: str) -> None:
     message = {"type": kind, **WHOLE[kind]}
     assert wire.message(payload(message)) == message
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("kind", "field"), [(kind, field) for kind in WHOLE for field in WHOLE[kind]])
 def test_a_message_with_a_missing_or_wrong_field_is_malformed(kind: str, field: str) -> None:
     """The cycle would read the field, fail, and end the node."""
@@ -58,6 +60,7 @@ def test_an_invalid_entry_is_malformed(entry: Any) -> None:
         wire.message(payload({"type": "append", **WHOLE["append"], "entries": [(1, b"x"), entry]}))
 
 
+@pytest.mark.sweep
 def test_nothing_that_a_peer_sends_is_unpickled() -> None:
     """Unpickling runs code of the sender's choice, so no file of this package imports pickle."""
     for path in Path(raftq.replication.__path__[0]).rglob("*.py"):
@@ -79,6 +82,7 @@ def test_a_message_without_a_type_is_malformed(value: object) -> None:
         wire.message(payload(value))
 
 
+@pytest.mark.sweep
 async def test_all_messages_between_replicas_arrive_as_they_were_sent(
     tmp_path: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -123,6 +127,7 @@ async def _write(cluster: Replicas) -> None:
     await leader.propose(enqueue(b"1"))
 
 
+@pytest.mark.sweep
 @given(numbers=st.lists(st.integers(0, NUMBER_MAX)), cuts=st.lists(st.integers(1, 40)))
 def test_frames_are_the_same_however_the_bytes_are_cut(numbers: list[int], cuts: list[int]) -> None:
     messages = [{"type": "digest", "index": number, "digest": str(number)} for number in numbers]
@@ -134,6 +139,7 @@ def test_frames_are_the_same_however_the_bytes_are_cut(numbers: list[int], cuts:
     assert found == messages
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("piece", [bytes(256 << 10), bytes([0, 0, 0, 1, 0xC0]) * 50_000])
 def test_a_peer_that_is_not_admitted_may_send_only_a_few_frames_at_once(piece: bytes) -> None:
     """256 KiB of zeros are 65,536 empty frames, and splitting them all would block a leader for almost a second."""
@@ -157,6 +163,7 @@ def _typed(kind: bytes, rest: bytes) -> bytes:
     return b"\x82\xa4type" + bytes([0xA0 | len(kind)]) + kind + rest
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "rest",
     [

@@ -389,6 +389,7 @@ def test_a_halt_counts_from_its_start_even_if_its_entry_has_blocked_the_leader()
     assert lease_ms(clock) == 1500
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(20))
 def test_lease_time_is_the_elapsed_time_without_freezes_and_halts(seed: int) -> None:
     random, hands = Random(seed), Hands()

@@ -43,6 +43,7 @@ def followers(network):
     return [name for name in network.names if name != network.leader]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("candidate_sync", "voter_sync", "limit"), [(0, 0, 0.1), (0.5, 0.5, 1.2), (1.9, 1.9, 4), (0, 1.9, 10)]
 )
@@ -53,6 +54,7 @@ def test_slow_disks_elect_a_leader(network, candidate_sync, voter_sync, limit):
     assert seconds_to_elect(network, {candidate: candidate_sync, voter: voter_sync}) < limit
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("size", "seed"), [(size, seed) for size in (3, 5) for seed in range(3)])
 def test_competing_candidates_with_slow_disks_elect_a_leader(tmp_path, size, seed):
     with closing(Network(tmp_path, size, seed)) as network:

@@ -88,6 +88,7 @@ def test_a_standby_learns_the_real_commit_index_for_its_recovery_point(network):
     assert seen[-1] == index > network[STANDBY].raft.commit_index
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("role", ["voter", "standby"])
 def test_a_node_that_lacks_a_voided_entry_needs_a_snapshot_instead(network, role):
     leader = network[network.leader].raft
@@ -184,6 +185,7 @@ def test_a_standby_that_is_cut_off_forgets_the_leader_and_never_campaigns(networ
     assert (standby.leader, standby.role, standby.term) == (None, "follower", term)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", ["raft", "state", "elections", "leader", "follower"])
 def test_the_core_of_raft_knows_neither_standbys_nor_voids(name):
     source = Path(raft_package.__file__).with_name(f"{name}.py").read_text()

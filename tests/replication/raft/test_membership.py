@@ -166,6 +166,7 @@ def test_a_voter_with_a_new_folder_starts_without_entries(network: Maker) -> Non
     assert raft.match_index(node) == 0
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", ["prevote", "vote"])
 def test_a_folder_that_waits_to_be_added_does_not_vote(network: Maker, kind: str) -> None:
     """It may be the new folder of a voter that has forgotten its promises. With a configuration it votes, even as a

@@ -151,6 +151,7 @@ def test_a_follower_commits_only_what_the_leader_verified(network: Network) -> N
     network.settle()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("sent", ["before the entries", "among the entries"])
 def test_a_leader_without_committed_entries_is_not_followed(network: Network, sent: str) -> None:
     """Nodes with old copies of their folders may elect it. The tables would differ, and nobody would notice."""
@@ -215,6 +216,7 @@ def test_an_entry_of_an_older_term_is_not_committed_by_counting(network: Network
     assert raft.commit_index == index + 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", ["prevote", "vote"])
 @pytest.mark.parametrize(
     ("terms", "entries", "granted"), [(0, 0, True), (0, 1, True), (1, -3, True), (0, -1, False), (-1, 9, False)]
@@ -375,6 +377,7 @@ def test_a_read_needs_a_round_that_began_after_it(network: Network) -> None:
     assert leader.confirmed_round() >= begun
 
 
+@pytest.mark.sweep
 def test_a_follower_with_a_flapping_connection_does_not_get_the_whole_log(network: Network) -> None:
     """Its connection breaks before it has answered the new leader."""
     network.settle()
@@ -398,6 +401,7 @@ def test_a_follower_with_a_flapping_connection_does_not_get_the_whole_log(networ
     assert sent < 10
 
 
+@pytest.mark.sweep
 def test_a_new_leader_may_cut_its_log_before_a_follower_has_answered(network: Network) -> None:
     """The former leader said that all members have these entries."""
     network.settle()
@@ -419,6 +423,7 @@ def test_a_new_leader_may_cut_its_log_before_a_follower_has_answered(network: Ne
     assert network[old].raft.commit_index == network[leader].raft.commit_index
 
 
+@pytest.mark.sweep
 def test_a_follower_that_refuses_the_oldest_entry_gets_a_snapshot(network: Network) -> None:
     """The leader probed with an entry, got no answer, and cut its log beyond it. The refusal must not count as an
     answer to that older probe."""
@@ -460,6 +465,7 @@ def test_no_empty_append_follows_an_answer_while_the_window_is_full(network: Net
     assert network[follower].journal.last_index == raft.journal.last_index
 
 
+@pytest.mark.sweep
 def test_a_follower_that_lacks_many_small_entries_gets_a_bounded_number_in_each_step(network: Network) -> None:
     network.settle()
     leader = network.leader
@@ -563,6 +569,7 @@ def test_the_answer_to_an_append_of_an_earlier_term_confirms_no_read(network: Ne
     assert raft.confirmed_round() == confirmed < raft.round
 
 
+@pytest.mark.sweep
 def test_rounds_are_numbered_on_when_a_node_leads_again(network: Network) -> None:
     """Followers of released versions name the round of an earlier term in an answer of the present one."""
     network.settle()
@@ -659,6 +666,7 @@ def test_an_entry_larger_than_an_append_travels_whole(tmp_path: Path) -> None:
     network.close()
 
 
+@pytest.mark.sweep
 def test_an_entry_is_committed_without_waiting_for_a_heartbeat(network: Network) -> None:
     network.settle()
     leader, now = network.leader, network.now
@@ -685,6 +693,7 @@ def test_entries_lost_with_a_connection_are_sent_again(network: Network) -> None
     assert network[follower].journal.last_index == index
 
 
+@pytest.mark.sweep
 def test_a_restarted_node_applies_nothing_again(network: Network) -> None:
     """pysyncobj applies the whole log again. Here the applied index is stored in the transaction of the tables."""
     network.settle()
@@ -716,6 +725,7 @@ def test_a_repeated_vote_request_gets_the_same_answer(network: Network) -> None:
     assert second == first
 
 
+@pytest.mark.sweep
 def test_two_survivors_elect_the_one_with_the_longer_log(network: Network) -> None:
     """One has the longer log, the other the higher term. A refusal carries the term, so the first can win."""
     network.settle()
@@ -754,6 +764,7 @@ def lagging(tmp_path: Path) -> tuple[Network, str, str]:
     return network, leader, follower
 
 
+@pytest.mark.sweep
 def test_a_member_that_is_gone_does_not_hold_a_log_of_large_entries(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -777,6 +788,7 @@ def test_a_member_that_is_gone_does_not_hold_a_log_of_large_entries(
     network.close()
 
 
+@pytest.mark.sweep
 def test_a_follower_that_needs_a_snapshot_gets_one_heartbeat_a_round(tmp_path: Path) -> None:
     network, leader, follower = lagging(tmp_path)
     network[leader].raft.broadcast()
@@ -788,6 +800,7 @@ def test_a_follower_that_needs_a_snapshot_gets_one_heartbeat_a_round(tmp_path: P
     network.close()
 
 
+@pytest.mark.sweep
 def test_a_snapshot_below_the_commit_index_is_never_installed(tmp_path: Path) -> None:
     network, leader, follower = lagging(tmp_path)
     old = network[leader].snapshot()

@@ -46,6 +46,7 @@ def states(cluster: Replicas) -> list[str]:
     return [reseed.state for reseed in cluster.running["n1"].status().reseeds]
 
 
+@pytest.mark.sweep
 async def test_a_damaged_node_is_approved_once_its_folder_is_fenced_and_votes_again(tmp_path: Path) -> None:
     async with without_n3(tmp_path) as (cluster, config):
         # The node knows no address, and learns the leader's when that dials it.
@@ -59,6 +60,7 @@ async def test_a_damaged_node_is_approved_once_its_folder_is_fenced_and_votes_ag
         assert await drain(cluster.running["n3"]) == [b"kept"]
 
 
+@pytest.mark.sweep
 async def test_a_damaged_node_waits_while_the_others_differ_until_an_operator_decides(tmp_path: Path) -> None:
     async with without_n3(tmp_path) as (cluster, config):
         environment, reasons = cluster.running["n2"].environment, []
@@ -82,6 +84,7 @@ async def test_a_damaged_folder_that_is_not_the_members_changes_nothing(tmp_path
         assert (cluster.running["n1"]._raft.voters, states(cluster)) == (("n1", "n2", "n3"), [])
 
 
+@pytest.mark.sweep
 async def test_a_follower_that_has_missed_the_promotion_of_a_member_does_not_approve_its_reseed(tmp_path: Path) -> None:
     """The follower still has the configuration in which the member was added, and waited for its first folder."""
     async with replicas(tmp_path) as cluster:
@@ -96,6 +99,7 @@ async def test_a_follower_that_has_missed_the_promotion_of_a_member_does_not_app
         assert follower.reseeds.decide(hello, request).state == "not-leader"
 
 
+@pytest.mark.sweep
 async def test_an_empty_folder_is_taken_back_only_with_the_setting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -110,6 +114,7 @@ async def test_an_empty_folder_is_taken_back_only_with_the_setting(
         assert await drain(cluster.running["n3"]) == [b"kept"]
 
 
+@pytest.mark.sweep
 async def test_an_empty_folder_that_started_without_join_can_still_join(tmp_path: Path) -> None:
     async with without_n3(tmp_path) as (cluster, config):
         await start_empty(cluster)
@@ -122,6 +127,7 @@ async def test_an_empty_folder_that_started_without_join_can_still_join(tmp_path
         await until(cluster.running["n3"].has_rejoined)
 
 
+@pytest.mark.sweep
 async def test_a_new_folder_does_not_count_as_a_voter_while_it_replays_the_time_of_the_old_one(tmp_path: Path) -> None:
     async with without_n3(tmp_path) as (cluster, config):
         leader, seen = cluster.running["n1"], []
@@ -141,6 +147,7 @@ async def test_a_new_folder_does_not_count_as_a_voter_while_it_replays_the_time_
         assert set(seen) == {False}
 
 
+@pytest.mark.sweep
 @pytest.mark.plants_defects
 async def test_a_node_that_alone_fails_at_an_entry_gets_the_data_of_those_that_have_passed_it(tmp_path: Path) -> None:
     async with cluster_in(tmp_path) as cluster:

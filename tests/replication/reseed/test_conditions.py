@@ -78,6 +78,7 @@ def test_a_folder_that_is_not_the_members_is_refused_for_good(
     assert reason in decision.reason
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("request_fields", "facts", "reason"),
     [

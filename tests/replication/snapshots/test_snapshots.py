@@ -15,6 +15,7 @@ from tests.replication.snapshots.helpers import SHORT, same, write_until_cut
 from tests.support.waiting import until
 
 
+@pytest.mark.sweep
 async def test_a_follower_that_lags_too_far_gets_a_snapshot(tmp_path: Path) -> None:
     async with replicas(tmp_path, **SHORT) as cluster:
         leader = await cluster.leader()
@@ -36,6 +37,7 @@ async def test_a_follower_that_lags_too_far_gets_a_snapshot(tmp_path: Path) -> N
         await same(cluster, ["n1", "n2", "n3"])
 
 
+@pytest.mark.sweep
 async def test_a_node_joins_by_a_snapshot_while_others_write(tmp_path: Path) -> None:
     async with replicas(tmp_path, **SHORT) as cluster:
         leader = await cluster.leader()
@@ -52,6 +54,7 @@ async def test_a_node_joins_by_a_snapshot_while_others_write(tmp_path: Path) -> 
         assert joiner.status().first_index > 1
 
 
+@pytest.mark.sweep
 async def test_a_follower_goes_on_after_a_snapshot_that_came_while_a_digest_was_due(tmp_path: Path) -> None:
     async with replicas(tmp_path) as cluster:
         leader, follower = await cluster.leader(), cluster.running["n2"]
@@ -99,6 +102,7 @@ async def test_a_leader_keeps_the_log_after_a_snapshot_that_it_sends(tmp_path: P
         await same(cluster, ["n1", "n2", "n3"])
 
 
+@pytest.mark.sweep
 async def test_a_backup_of_a_follower_equals_the_leaders_tables(tmp_path: Path) -> None:
     async with replicas(tmp_path) as cluster:
         leader = await cluster.leader()

@@ -33,6 +33,7 @@ async def write_until_compacted(leader: RaftReplica[Any], index: int) -> None:
         await leader.propose(Put("jobs", "x" * 2000))
 
 
+@pytest.mark.sweep
 async def test_an_idle_standby_has_no_lag_and_its_recovery_point_advances_despite_its_clock(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path, 1, wall=lambda name: wall_time() + 3600 * (name == "dr1")) as cluster:
         leader, standby = cluster.running["n1"], cluster.running["dr1"]
@@ -43,6 +44,7 @@ async def test_an_idle_standby_has_no_lag_and_its_recovery_point_advances_despit
         assert (peer(leader, "dr1").lag_seconds, leader.status().last_index) == (0, last_index)
 
 
+@pytest.mark.sweep
 async def test_a_new_leader_knows_the_lag_of_a_standby_that_is_down_after_compaction(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path, 2, flow=Flow(lag_bytes=LAG_BYTES), checkpoint_pause=0.02) as cluster:
         old, new = cluster.running["n1"], cluster.running["n2"]
@@ -62,6 +64,7 @@ async def test_a_new_leader_knows_the_lag_of_a_standby_that_is_down_after_compac
         assert standby.snapshots_installed == 1
 
 
+@pytest.mark.sweep
 async def test_a_standby_with_a_full_disk_gets_no_entries_and_does_not_stop_enqueues(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path, 1) as cluster:
         leader, standby = cluster.running["n1"], cluster.running["dr1"]
@@ -76,6 +79,7 @@ async def test_a_standby_with_a_full_disk_gets_no_entries_and_does_not_stop_enqu
         await cluster.agree_on("first", "second")
 
 
+@pytest.mark.sweep
 async def test_the_log_stays_bounded_while_a_standby_never_finishes_its_snapshot(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path, 1, flow=Flow(lag_bytes=LAG_BYTES), checkpoint_pause=0.02) as cluster:
         leader = cluster.running["n1"]
@@ -92,6 +96,7 @@ async def test_the_log_stays_bounded_while_a_standby_never_finishes_its_snapshot
         assert leader._snapshots._retention._paused_until > 0
 
 
+@pytest.mark.sweep
 async def test_digests_and_verifications_do_not_wait_for_a_standby_that_hangs(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path, 1) as cluster:
         leader = cluster.running["n1"]
@@ -105,6 +110,7 @@ async def test_digests_and_verifications_do_not_wait_for_a_standby_that_hangs(tm
         assert list((await leader.digest())[1]) == ["n1"]
 
 
+@pytest.mark.sweep
 async def test_a_standby_is_reseeded_as_a_standby_and_does_not_delay_the_reseed_of_a_voter(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -119,6 +125,7 @@ async def test_a_standby_is_reseeded_as_a_standby_and_does_not_delay_the_reseed_
         assert (members["dr1"].standby, members["dr1"].void, members["n3"].is_learner) == (True, "uuid-dr1", True)
 
 
+@pytest.mark.sweep
 async def test_the_recovery_point_follows_a_clock_that_was_ahead_and_is_corrected(tmp_path: Path) -> None:
     ahead_seconds = 0
     async with cluster_with_standby(tmp_path, 1, wall=lambda _name: wall_time() + ahead_seconds) as cluster:
@@ -142,6 +149,7 @@ async def test_a_clock_that_was_ahead_does_not_hide_the_lag_of_a_standby_that_is
         assert peer(leader, "dr1").lag_seconds
 
 
+@pytest.mark.sweep
 async def test_a_voter_that_lacks_only_a_few_entries_gets_its_snapshot_while_a_disk_is_low(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path, flow=Flow(lag_bytes=LAG_BYTES), checkpoint_pause=0.02) as cluster:
         leader = cluster.running["n1"]
@@ -157,6 +165,7 @@ async def test_a_voter_that_lacks_only_a_few_entries_gets_its_snapshot_while_a_d
         await until(lambda: voter.snapshots_installed == 1)
 
 
+@pytest.mark.sweep
 async def test_a_voter_that_lags_does_not_retain_the_snapshot_of_a_standby(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path, flow=Flow(lag_bytes=LAG_BYTES), checkpoint_pause=0.02) as cluster:
         leader = cluster.running["n1"]

@@ -14,6 +14,7 @@ from tests.replication.standby.standby_cluster import cluster_with_standby, peer
 from tests.support.waiting import until
 
 
+@pytest.mark.sweep
 async def test_a_standby_gets_the_log_but_is_neither_promoted_nor_part_of_the_quorum(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path, 2) as cluster:
         leader, standby = cluster.running["n1"], cluster.running["dr1"]
@@ -57,6 +58,7 @@ async def test_an_older_release_is_not_admitted_to_a_cluster_with_standbys(tmp_p
         assert not refusals[0].final
 
 
+@pytest.mark.sweep
 async def test_a_new_machine_version_waits_for_a_standby_and_the_status_names_it(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path, 1) as cluster:
         version = cluster.settings["machine_version"]
@@ -79,6 +81,7 @@ async def test_adding_a_member_in_another_role_names_the_command_that_changes_th
             await leader.add_standby("n1", cluster.voters["n1"])
 
 
+@pytest.mark.sweep
 async def test_a_replaced_standby_stays_a_standby(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path, 1) as cluster:
         leader = cluster.running["n1"]
@@ -97,6 +100,7 @@ async def test_a_replaced_standby_stays_a_standby(tmp_path: Path) -> None:
         )
 
 
+@pytest.mark.sweep
 async def test_a_move_to_another_site_and_back_loses_nothing_and_fails_no_command(tmp_path: Path) -> None:
     # Without checkpoints, the tiny segments are not compacted. If the leader has just dropped entries that a standby
     # has not applied yet, it does not know their age, and asks the operator to try again.
@@ -128,6 +132,7 @@ async def test_a_move_to_another_site_and_back_loses_nothing_and_fails_no_comman
         await cluster.agree_on(*written)
 
 
+@pytest.mark.sweep
 async def test_a_role_change_is_refused_as_a_whole(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path) as cluster:
         leader = cluster.running["n1"]
@@ -150,6 +155,7 @@ async def test_a_role_change_is_refused_as_a_whole(tmp_path: Path) -> None:
         assert (await leader.propose(Put("jobs", "alone"))).reply == "alone"
 
 
+@pytest.mark.sweep
 async def test_the_clock_of_a_demoted_voter_no_longer_counts(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path, 2, wall=lambda name: wall_time() - 0.9 * (name != "n1")) as cluster:
         leader = cluster.running["n1"]
@@ -160,6 +166,7 @@ async def test_the_clock_of_a_demoted_voter_no_longer_counts(tmp_path: Path) -> 
         assert (await leader.propose(Put("jobs", "second"))).wall_ms >= before_ms - 100
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seconds", [3600, -3600])
 async def test_a_standby_with_a_wrong_clock_is_not_promoted(tmp_path: Path, seconds: int) -> None:
     async with cluster_with_standby(tmp_path, 1, wall=lambda name: wall_time() + seconds * (name == "dr1")) as cluster:

@@ -34,6 +34,7 @@ async def halt_without_n3(cluster: StandbyCluster) -> int:
     return index
 
 
+@pytest.mark.sweep
 async def test_a_standby_skips_a_voided_entry_that_it_could_apply_also_after_restarts(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path, checkpoint_pause=3600.0) as cluster:
         index = await halt_without_n3(cluster)
@@ -50,6 +51,7 @@ async def test_a_standby_skips_a_voided_entry_that_it_could_apply_also_after_res
         assert cluster.running["dr1"]._applier.machine.is_quarantined("jobs")
 
 
+@pytest.mark.sweep
 async def test_a_void_does_not_wait_for_a_standby_that_is_down(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path, 1) as cluster:
         await cluster.kill("dr1")
@@ -61,6 +63,7 @@ async def test_a_void_does_not_wait_for_a_standby_that_is_down(tmp_path: Path) -
         await cluster.agree_on("first", "after")
 
 
+@pytest.mark.sweep
 async def test_a_standby_waits_before_a_voided_range_while_the_void_itself_fails(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path, 1) as cluster:
         leader, standby = cluster.running["n1"], cluster.running["dr1"]
@@ -98,6 +101,7 @@ async def test_a_standby_that_halts_alone_does_not_stop_the_cluster_and_continue
         await cluster.agree_on("first", BAD, "after")
 
 
+@pytest.mark.sweep
 async def test_a_demotion_is_not_appended_behind_an_entry_that_then_fails(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path) as cluster:
         leader = cluster.running["n1"]
@@ -119,6 +123,7 @@ async def test_a_demotion_is_not_appended_behind_an_entry_that_then_fails(tmp_pa
         assert leader._raft.voters == VOTERS
 
 
+@pytest.mark.sweep
 async def test_a_demoted_voter_that_may_have_applied_the_failed_entry_is_waited_for(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path) as cluster:
         cluster.plant("n2", "n3")
@@ -132,6 +137,7 @@ async def test_a_demoted_voter_that_may_have_applied_the_failed_entry_is_waited_
         assert cluster.running["dr1"].stale() == ["first"]
 
 
+@pytest.mark.sweep
 async def test_recovery_applies_the_acknowledged_entries_of_a_standby_and_skips_the_voided(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path) as cluster:
         leader = cluster.running["n1"]
@@ -157,6 +163,7 @@ async def test_recovery_applies_the_acknowledged_entries_of_a_standby_and_skips_
         assert recovered._raft.void_index == voided(recovered)[0].stop, "a new member must not get the voided entries"
 
 
+@pytest.mark.sweep
 async def test_a_standby_that_is_halted_elsewhere_does_not_delay_the_repair_of_a_halted_voter(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path) as cluster:
         leader, voter = cluster.running["n1"], cluster.running["n3"]

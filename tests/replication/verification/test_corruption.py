@@ -17,6 +17,7 @@ def corrupt(node):
     return sorted(node.status().verification.corrupt)
 
 
+@pytest.mark.sweep
 async def test_a_repair_does_not_stop_a_second_voter_and_is_refused(tmp_path, monkeypatch):
     monkeypatch.setattr(peers, "REFUSED_SECONDS", 0.05)
     async with replicas(tmp_path, verify_interval=0) as cluster:
@@ -53,6 +54,7 @@ async def test_of_two_voters_that_find_corruption_in_one_digest_neither_stops(tm
         assert not cluster.fatal
 
 
+@pytest.mark.sweep
 async def test_a_leader_whose_snapshot_finds_corruption_hands_over_to_an_intact_voter(tmp_path):
     async with replicas(tmp_path, verify_interval=0) as cluster:
         first = await enqueue_everywhere(cluster)
@@ -69,6 +71,7 @@ async def test_a_leader_whose_snapshot_finds_corruption_hands_over_to_an_intact_
         assert (first.status().role, leader.snapshot_bytes_sent) == ("leader", 0)
 
 
+@pytest.mark.sweep
 async def test_a_backup_that_finds_corruption_stops_the_node_only_after_the_others_are_verified(tmp_path):
     async with replicas(tmp_path, verify_interval=0) as cluster:
         leader = await enqueue_everywhere(cluster)

@@ -32,6 +32,7 @@ def result_of(reported, voters):
     return Verification(5, 0, nodes, dict.fromkeys(nodes, ""), disputed_copies(reports, names))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("reported", "voters", "expected"),
     [
@@ -93,6 +94,7 @@ async def verify(cluster):
     return [await result_after(node, index) for node in cluster.running.values()][-1]
 
 
+@pytest.mark.sweep
 async def test_a_damaged_node_and_its_copy_do_not_overrule_the_healthy_node(tmp_path):
     async with replicas(tmp_path, **SETTINGS) as cluster:
         await enqueue_everywhere(cluster)
@@ -110,6 +112,7 @@ async def test_a_damaged_node_and_its_copy_do_not_overrule_the_healthy_node(tmp_
             assert (result.nodes, result.copies, cluster.fatal) == (UNDECIDED, [["n2", "n3"]], {})
 
 
+@pytest.mark.sweep
 async def test_a_copy_of_a_copy_has_the_same_source(tmp_path):
     async with replicas(tmp_path, **SETTINGS) as cluster:
         await copy(cluster, "n1", "n2")
@@ -117,6 +120,7 @@ async def test_a_copy_of_a_copy_has_the_same_source(tmp_path):
         assert cluster.running["n3"]._lineage.of("n3") == {"uuid-n1", "uuid-n2", "uuid-n3"}
 
 
+@pytest.mark.sweep
 async def test_a_copy_is_a_witness_once_all_voters_have_agreed(tmp_path):
     async with replicas(tmp_path, **SETTINGS) as cluster:
         await enqueue_everywhere(cluster)
@@ -134,6 +138,7 @@ async def test_a_copy_is_a_witness_once_all_voters_have_agreed(tmp_path):
         await until(lambda: isinstance(cluster.fatal.get("n2"), TablesDiffer))
 
 
+@pytest.mark.sweep
 @pytest.mark.plants_defects
 async def test_a_node_and_its_copy_do_not_overrule_a_halted_node(tmp_path):
     async with cluster_in(tmp_path, **SETTINGS) as cluster:

@@ -28,6 +28,7 @@ from tests.replication.verification.helpers import (
 from tests.support.waiting import until
 
 
+@pytest.mark.sweep
 async def test_all_nodes_learn_the_result_and_keep_it_over_a_restart(tmp_path: Path) -> None:
     async with replicas(tmp_path) as cluster:
         await enqueue_everywhere(cluster)
@@ -44,6 +45,7 @@ async def test_all_nodes_learn_the_result_and_keep_it_over_a_restart(tmp_path: P
         assert restarted.status().verification.last == unfinished
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("change", "error", "outcome"),
     [(with_wrong_checksum, EnvironmentDamaged, "damaged"), (with_valid_checksum, TablesDiffer, "differs")],
@@ -78,6 +80,7 @@ async def test_a_result_about_an_earlier_folder_does_not_stop_a_node(tmp_path: P
         assert not cluster.fatal
 
 
+@pytest.mark.sweep
 async def test_a_node_that_returns_is_verified(tmp_path: Path) -> None:
     async with replicas(tmp_path, verify_settle=0.0) as cluster:
         leader = await enqueue_everywhere(cluster)
@@ -94,6 +97,7 @@ async def test_a_single_node_verifies_its_checksums(tmp_path: Path) -> None:
         await until(lambda: isinstance(cluster.fatal.get("n1"), EnvironmentDamaged))
 
 
+@pytest.mark.sweep
 async def test_a_differing_reply_starts_a_verification_which_alone_decides(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -112,6 +116,7 @@ async def test_a_differing_reply_starts_a_verification_which_alone_decides(
         assert not cluster.fatal
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("interruption", ["full disk", "stop"])
 async def test_a_long_digest_lets_entries_be_applied_and_can_be_dropped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, interruption: str
@@ -147,6 +152,7 @@ class Disk:
         await until(lambda: self.looks > looks + 50)
 
 
+@pytest.mark.sweep
 async def test_a_verification_yields_if_it_keeps_more_than_is_left(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -164,6 +170,7 @@ async def test_a_verification_yields_if_it_keeps_more_than_is_left(
         assert (await result_after(leader, index)).result == "unfinished"
 
 
+@pytest.mark.sweep
 async def test_the_comparison_for_a_repair_stops_only_before_it_exhausts_the_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -194,6 +201,7 @@ async def test_the_throttle_ends_when_a_repair_has_waited_long(tmp_path: Path, m
             assert (await leader._verifier.run()).result == "passed"
 
 
+@pytest.mark.sweep
 async def test_no_scan_starts_by_itself_while_a_damaged_node_would_cost_the_majority(tmp_path: Path) -> None:
     async with replicas(tmp_path, verify_settle=3600.0) as cluster:
         leader = await enqueue_everywhere(cluster)
@@ -207,6 +215,7 @@ async def test_no_scan_starts_by_itself_while_a_damaged_node_would_cost_the_majo
         assert (await result_after(leader, 0)).result == "passed"
 
 
+@pytest.mark.sweep
 async def test_a_digest_that_cannot_look_at_the_disk_is_dropped_and_the_next_one_runs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -221,6 +230,7 @@ async def test_a_digest_that_cannot_look_at_the_disk_is_dropped_and_the_next_one
         assert (await leader._verifier.run()).result == "passed"
 
 
+@pytest.mark.sweep
 @pytest.mark.plants_defects
 async def test_a_verification_passes_although_an_entry_is_voided_meanwhile(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -239,6 +249,7 @@ async def test_a_verification_passes_although_an_entry_is_voided_meanwhile(
         await cluster.agree_on("first", "second")
 
 
+@pytest.mark.sweep
 async def test_a_snapshot_drops_a_running_digest_and_condemns_no_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

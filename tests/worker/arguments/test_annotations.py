@@ -125,6 +125,7 @@ STYLES = {
 }
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("role", DECORATORS)
 @pytest.mark.parametrize("first", ["", FUTURE], ids=["deferred", "future"])
 @pytest.mark.parametrize("imports", [EAGER, pytest.param(LAZY, marks=needs_3_15)], ids=["eager", "lazy"])
@@ -139,6 +140,7 @@ def test_each_way_to_write_a_type_converts_and_checks(load, recorder, name, impo
         jobs.job.enqueue(7)
 
 
+@pytest.mark.sweep
 @needs_3_15
 @pytest.mark.parametrize("role", DECORATORS)
 @pytest.mark.parametrize(
@@ -194,6 +196,7 @@ def test_a_constraint_may_use_a_name_that_the_decorator_cannot_read(load, record
         jobs.job.enqueue(6)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("imports", [EAGER, pytest.param(LAZY, marks=needs_3_15), ""])
 @pytest.mark.parametrize("is_local", [False, True])
 def test_the_tasks_of_a_loop_keep_the_types_of_their_rounds(load, recorder, imports, is_local):
@@ -240,6 +243,7 @@ async def test_a_worker_does_not_start_with_an_error_that_a_lazy_import_has_hidd
         await jobs.worker.run(signals=False, until_empty=True)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("first", ["", FUTURE])
 @pytest.mark.parametrize("store", ["Store[Order]()", "Orders()", "Middle[int, Order]()"])
 def test_a_method_of_a_generic_class_gets_the_type_argument_of_its_object(load, recorder, first, store):
@@ -253,6 +257,7 @@ def test_a_method_of_a_generic_class_gets_the_type_argument_of_its_object(load, 
     assert run(recorder, jobs, order()) == (order(), order())
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("role", DECORATORS)
 def test_a_generic_alias_passes_its_argument_to_a_generic_model(load, recorder, role):
     model = """
@@ -330,6 +335,7 @@ JSON = "type Json = Object | list[Json] | str | int | float | bool | None\ntype 
 TREE = "type Tree = list[Tree] | Decimal"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("role", DECORATORS)
 @pytest.mark.parametrize("written", ["Json", "Object"])
 def test_a_recursive_alias_of_json_takes_json(load, recorder, role, written):
@@ -415,6 +421,7 @@ def test_an_error_shows_an_annotation_as_it_was_written(load, role, first):
         load(echo(role, "list[Order | None]", "list[Order | None]"), first=first)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("module", ["raftq", "raftq.testing", "raftq.outbox"])
 def test_frameworks_can_read_the_signature_of_each_public_name(module):
     public = importlib.import_module(module)
@@ -464,6 +471,7 @@ FAILING_MODELS = [
 ]
 
 
+@pytest.mark.sweep
 @needs_3_15
 @pytest.mark.parametrize("models", FAILING_MODELS)
 @pytest.mark.parametrize("decorator", DECORATORS)

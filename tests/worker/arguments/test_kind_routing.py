@@ -61,6 +61,7 @@ async def rejections(client: AsyncClient) -> list[str]:
     return sorted(letter.dead_letter.reason for letter in found if letter.dead_letter is not None)
 
 
+@pytest.mark.sweep
 async def test_each_message_goes_to_the_handler_of_its_dataclass(client: AsyncClient) -> None:
     got: list[Any] = []
     worker, charge, refund = worker_of(client, got)
@@ -97,6 +98,7 @@ async def test_a_message_without_a_kind_goes_to_the_only_handler_that_its_body_f
     assert got == [("charge", Charge(1)), ("refund", Refund(2, "late"))]
 
 
+@pytest.mark.sweep
 async def test_a_message_that_no_handler_takes_is_rejected_with_the_reason(client: AsyncClient) -> None:
     got: list[Any] = []
     worker, *_ = worker_of(client, got)
@@ -241,6 +243,7 @@ async def refund(body: Refund) -> list: return ["refund", body.name, os.getpid()
     assert charged[2] != os.getpid()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("body_type", [Charge, dict])
 async def test_an_old_worker_leaves_a_new_kind_to_newer_ones(node: Node, client: AsyncClient, body_type: type) -> None:
     got: list[Any] = []
@@ -259,6 +262,7 @@ async def test_an_old_worker_leaves_a_new_kind_to_newer_ones(node: Node, client:
     assert (got, totals["nacked"], totals["rejected"]) == ([], 0, 0)
 
 
+@pytest.mark.sweep
 async def test_a_kind_that_stays_unknown_fails(client: AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(unfit_jobs, "WAIT_SECONDS", 0)
     monkeypatch.setattr(unfit_jobs, "RELEASES_MIN", 0)
@@ -271,6 +275,7 @@ async def test_a_kind_that_stays_unknown_fails(client: AsyncClient, monkeypatch:
     ]
 
 
+@pytest.mark.sweep
 async def test_handlers_of_dead_letters_and_of_whole_deliveries_take_every_kind(client: AsyncClient) -> None:
     _, _, refund = worker_of(client, [])
     worker, got = Worker(client), []

@@ -58,6 +58,7 @@ class Color(enum.Enum):
     RED = "red"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("kind", "body", "value"),
     [

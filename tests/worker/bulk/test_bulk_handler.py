@@ -116,6 +116,7 @@ async def test_leases_are_extended_while_the_list_fills(memory: Memory, worker: 
     assert [(each.state, each.deliveries) for each in memory.messages] == [("acked", 1)] * 2
 
 
+@pytest.mark.sweep
 @in_virtual_time
 async def test_prefetching_does_not_cap_the_list(memory: Memory, worker: Worker) -> None:
     """clokep/celery-batches#17"""
@@ -133,6 +134,7 @@ async def test_prefetching_does_not_cap_the_list(memory: Memory, worker: Worker)
     assert sizes == [2, 300, 100]
 
 
+@pytest.mark.sweep
 async def test_two_handlers_do_not_shrink_each_others_lists(client: AsyncClient) -> None:
     """clokep/celery-batches#73"""
     worker, sizes = Worker(client, total_concurrency=1), list[int]()
@@ -200,6 +202,7 @@ async def test_a_list_of_the_wrong_length_rejects_all_messages(memory: Memory, w
     assert (memory.bodies("dead"), memory.bodies("acked")) == ([0, 1, 2], [3, 4, 5])
 
 
+@pytest.mark.sweep
 @in_virtual_time
 async def test_an_outage_with_a_breaker_makes_no_dead_letters(memory: Memory, worker: Worker) -> None:
     failed = []
@@ -218,6 +221,7 @@ async def test_an_outage_with_a_breaker_makes_no_dead_letters(memory: Memory, wo
     assert len(failed) <= 8 + 6 * 10
 
 
+@pytest.mark.sweep
 @in_virtual_time
 async def test_a_short_outage_makes_no_dead_letters_even_without_a_breaker(memory: Memory, worker: Worker) -> None:
     @worker.bulk_handler(QUEUE, size=500, retries=1)
@@ -230,6 +234,7 @@ async def test_a_short_outage_makes_no_dead_letters_even_without_a_breaker(memor
     assert len(memory.having("acked")) == 40
 
 
+@pytest.mark.sweep
 @in_virtual_time
 async def test_a_full_list_of_bad_messages_does_not_block_the_next_list(memory: Memory, worker: Worker) -> None:
     @worker.bulk_handler(QUEUE, size=40, retries=0)
@@ -256,6 +261,7 @@ async def test_a_wait_on_an_ordered_queue_is_warned_of(client: AsyncClient, capl
     assert caplog.text.count("set wait_seconds=0") == 1
 
 
+@pytest.mark.sweep
 @in_virtual_time
 async def test_after_a_crash_the_worker_holds_one_list_which_doubles(memory: Memory, worker: Worker) -> None:
     calls = []
@@ -272,6 +278,7 @@ async def test_after_a_crash_the_worker_holds_one_list_which_doubles(memory: Mem
     assert calls == [(1, 1), (2, 2), (4, 4), (8, 8), (10, 10), (10, 10), *[(10, 30)] * 3]
 
 
+@pytest.mark.sweep
 @in_virtual_time
 async def test_a_bad_neighbour_cannot_fail_the_last_attempt(memory: Memory, worker: Worker) -> None:
     @worker.bulk_handler(QUEUE, size=10, retries=1)
@@ -346,6 +353,7 @@ async def test_a_list_starts_at_max_leased_and_pausing_releases_it(node: Node, c
     assert (await client.stats(QUEUE))["ready"] == 5
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("prefix", "process"), [("async ", False), ("", False), pytest.param("", True, marks=pytest.mark.slow)]
 )
@@ -414,6 +422,7 @@ def test_what_cannot_be_a_bulk_handler_is_refused() -> None:
         worker.handler(QUEUE)(single)
 
 
+@pytest.mark.sweep
 @in_virtual_time
 async def test_a_nack_without_a_reason_is_not_taken_for_a_crash(memory: Memory, worker: Worker) -> None:
     @worker.bulk_handler(QUEUE, size=100)

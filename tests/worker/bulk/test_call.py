@@ -140,6 +140,7 @@ forms = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.sweep
 @forms
 async def test_a_worker_never_acks_the_failed_message(client, function, dead):
     worker = Worker(client, retries=0, dead_letter_queue="dead")
@@ -149,6 +150,7 @@ async def test_a_worker_never_acks_the_failed_message(client, function, dead):
     assert await dead_bodies(client) == dead
 
 
+@pytest.mark.sweep
 @forms
 def test_the_recorder_agrees(function, dead):
     worker = Worker(retries=0, dead_letter_queue="dead")
@@ -253,6 +255,7 @@ def test_replaced_items_do_not_hide_that_others_have_moved(caplog, bodies, is_so
     assert caplog.text.count("has replaced items of its list") == warnings
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("named", "dead"), [("body", 2), ("both bodies", 1), ("delivery", 1)])
 @with_memory_node
 async def test_a_failed_body_stands_for_equal_bodies_that_are_not_named(client, named, dead):
@@ -275,6 +278,7 @@ def test_a_failure_must_be_an_exception():
         BulkResult().fail(1, "bad row")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("process", [False, pytest.param(True, marks=pytest.mark.slow)])
 async def test_named_results_reach_their_messages_with_their_type(node, client, load, process):  # noqa: F811
     program = load(f"""
@@ -295,6 +299,7 @@ def double(rows: list[int], deliveries: list[Delivery]) -> BulkResult[tuple[int,
     assert await dead_bodies(client) == [1]
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_the_rest_of_a_split_list_waits_for_the_end_of_a_pause(client):
     worker, calls = Worker(client), []
@@ -310,6 +315,7 @@ async def test_the_rest_of_a_split_list_waits_for_the_end_of_a_pause(client):
     assert calls == [([0, 1, 2, 3], 0), ([0, 1], 0), ([0, 1, 2, 3], 5)]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("bodies", "dead"),
     [
@@ -347,6 +353,7 @@ def reports_as_on_lambda(rows: list[int]):
     return {"batchItemFailures": [{"itemIdentifier": 1}]}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("function", [forgets_its_result, returns_from_fail, reports_as_on_lambda])
 async def test_a_failure_that_is_named_in_a_wrong_way_is_not_acked(client, function):
     worker = Worker(client, retries=0, dead_letter_queue="dead")

@@ -51,6 +51,7 @@ def test_only_follow_failures_splits_a_list() -> None:
     assert [message.body for message in recorder.messages if message.queue == "dead"] == [7]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("returned", "dead"),
     [

@@ -53,6 +53,7 @@ def work(messages: list[Message], random: Random, *, acks_early: bool = False) -
     return calls
 
 
+@pytest.mark.sweep
 @given(st.lists(st.booleans(), max_size=60), st.integers(1, 60), st.integers(0, 3), st.booleans(), st.integers())
 def test_good_messages_never_fail_and_each_is_settled_once(
     are_bad: list[bool], size: int, retries: int, acks_early: bool, seed: int

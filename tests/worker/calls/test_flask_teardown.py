@@ -50,6 +50,7 @@ async def drain(app, worker):
     return {outcome: count for (_, outcome), count in worker.counts.ended.items()}
 
 
+@pytest.mark.sweep
 async def test_the_next_job_commits_no_row_of_a_failed_job(client, app, worker, tmp_path):
     engine = create_engine(f"sqlite:///{tmp_path}/shop.db")
     session = scoped_session(sessionmaker(engine))
@@ -72,6 +73,7 @@ async def test_the_next_job_commits_no_row_of_a_failed_job(client, app, worker, 
     engine.dispose()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("form", ["def", "async def", "async def under a decorator"])
 @pytest.mark.parametrize("calls", [0, 1, 2])
 async def test_one_teardown_follows_the_middleware_where_the_function_has_run(client, app, worker, form, calls):
@@ -125,6 +127,7 @@ async def test_the_teardown_gets_a_returned_rejection(client, app, worker, has_m
     assert (await drain(app, worker), errors) == ({"rejected": 1}, [rejection])
 
 
+@pytest.mark.sweep
 async def test_a_timeout_fails_the_job_at_once_and_leaves_the_teardown_to_its_thread(client, app, worker):
     events, may_return = [], threading.Event()
     worker.middleware(do_nothing)
@@ -145,6 +148,7 @@ async def test_a_timeout_fails_the_job_at_once_and_leaves_the_teardown_to_its_th
         assert events == [("return", events[0][1]), ("teardown", events[0][1])]
 
 
+@pytest.mark.sweep
 @given(st.lists(st.sampled_from(["returns", "raises", "is abandoned"]), max_size=4))
 def test_the_last_step_runs_once_after_the_calls_of_its_thread_and_frees_that_thread(calls):
     events, may_return = [], threading.Event()
@@ -193,6 +197,7 @@ def slow_teardown(app):
     state.may_end.set()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("error", "outcome"), [(None, "acked"), (OSError("no commit"), "rejected")])
 @pytest.mark.parametrize("end", ["timeout", "grace period"])
 async def test_a_teardown_that_has_begun_decides_about_its_job(
@@ -220,6 +225,7 @@ async def test_a_teardown_that_has_begun_decides_about_its_job(
     assert [name for _, name in worker.counts.ended] == [outcome]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_middleware", [False, True])
 async def test_a_teardown_that_hangs_times_out_and_its_late_error_is_logged(
     client, app, worker, slow_teardown, monkeypatch, caplog, has_middleware
@@ -238,6 +244,7 @@ async def test_a_teardown_that_hangs_times_out_and_its_late_error_is_logged(
     assert [name for _, name in worker.counts.ended] == ["rejected"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("form", ["single", "middleware", "bulk"])
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("forgets", [False, True])

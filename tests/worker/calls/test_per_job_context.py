@@ -76,6 +76,7 @@ async def test_a_middleware_shares_the_flask_context_of_its_job(client: AsyncCli
     assert sorted(seen) == [["ada"], ["bob"]]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_async", [False, True])
 async def test_a_job_sees_the_state_of_the_start_and_not_that_of_other_jobs(
     client: AsyncClient, is_async: bool
@@ -108,6 +109,7 @@ async def test_a_job_sees_the_state_of_the_start_and_not_that_of_other_jobs(
     assert seen == [([], {"service": "shop"}, {"service": "shop"}, None)] * 5
 
 
+@pytest.mark.sweep
 async def test_a_session_that_all_jobs_would_share_is_reported(
     client: AsyncClient, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -12,6 +12,7 @@ from raftq.worker.calls import shared_timer
 from tests.worker.memory_worker import drain, with_memory_node
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("timeout_seconds", [0.05, 0.5, 2.05, 2.2, 10])
 @with_memory_node
 async def test_a_job_is_interrupted_at_its_timeout(client, timeout_seconds):
@@ -30,6 +31,7 @@ async def test_a_job_is_interrupted_at_its_timeout(client, timeout_seconds):
     assert run_seconds == [pytest.approx(timeout_seconds, abs=0.01)]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("lost_after", "noticed_after"), [(0.05, 0.1), (1, 30.1), (5, 30.1)])
 @with_memory_node
 async def test_a_job_that_outlives_its_lost_lease_is_cancelled_at_the_next_check(client, lost_after, noticed_after):

@@ -42,6 +42,7 @@ async def forgets(_: int = 0):
     charge()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("change", [lambda: logging.captureWarnings(True), lambda: warnings.simplefilter("ignore")])
 async def test_a_missing_await_fails_the_job_whatever_happens_to_warnings(client, change):
     try:
@@ -118,6 +119,7 @@ has_started.wait()
 """
 
 
+@pytest.mark.sweep
 def test_a_program_exits_quietly_while_its_worker_runs_in_a_daemon_thread():
     ended = subprocess.run([sys.executable, "-c", ENDS_BESIDE_A_WORKER], capture_output=True, text=True)
     assert (ended.returncode, ended.stderr) == (0, "")

@@ -35,6 +35,7 @@ def bulk_handler(worker=None, queue="ledger", **options):
     return (worker or Worker()).bulk_handler(queue, size=10, **options)(store)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("declare", [task, handler, bulk_handler])
 @pytest.mark.parametrize(
     ("options", "words"),
@@ -113,6 +114,7 @@ def test_no_group_reveals_an_encrypted_argument():
         post.message("ada")
 
 
+@pytest.mark.sweep
 @given(st.text(min_size=1, max_size=20) | st.integers(-(2**63), 2**63 - 1), st.booleans())
 def test_the_group_is_the_argument_however_it_is_passed(account, is_named):
     post = task(**STRICT, group_by="account")

@@ -80,6 +80,7 @@ async def connected():
         yield client, node
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_a_backlog_runs_in_order_on_a_cluster_that_nobody_has_prepared(client):
     ledger = Ledger(client, **STRICT)
@@ -90,6 +91,7 @@ async def test_a_backlog_runs_in_order_on_a_cluster_that_nobody_has_prepared(cli
     assert ledger.posted == list(range(6))
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_a_backlog_obeys_a_declared_rate(client):
     ledger = Ledger(client, rate_limit=2, rate_seconds=10)
@@ -111,6 +113,7 @@ async def test_a_handler_creates_its_queue_with_the_settings_even_if_it_exits_at
     assert (found["max_leased"], found["fair"]) == (3, True)
 
 
+@pytest.mark.sweep
 @settings(max_examples=8, deadline=None)
 @given(st.floats(0, 12), st.floats(0, 7), st.booleans())
 def test_a_queue_that_is_created_again_keeps_its_order(idle_seconds, deleted_seconds, takes_lists):
@@ -168,6 +171,7 @@ async def test_a_purge_costs_no_lease_of_a_rate(client):
         assert len(ledger.posted) == 4
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_a_worker_waits_for_the_leases_of_an_older_release_and_serves_its_other_queues(client, caplog):
     caplog.set_level(logging.INFO, "raftq.worker")
@@ -187,6 +191,7 @@ async def test_a_worker_waits_for_the_leases_of_an_older_release_and_serves_its_
     assert "so its jobs run" in caplog.text
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_until_empty_finishes_the_other_queues_and_then_fails_for_a_conflict(client):
     await client.queue("ledger").define(partitions=2)
@@ -262,6 +267,7 @@ def test_a_node_that_cannot_store_the_declaration_still_gets_its_prepared_queue_
     virtual_time.run(run())
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("status", "error"), [(401, Unauthorized), (403, Forbidden)])
 def test_a_token_that_cannot_lease_ends_the_worker_as_without_a_declaration(status, error):
     async def run():
@@ -273,6 +279,7 @@ def test_a_token_that_cannot_lease_ends_the_worker_as_without_a_declaration(stat
     virtual_time.run(run())
 
 
+@pytest.mark.sweep
 def test_no_job_runs_after_a_definition_has_removed_a_declaration_that_had_lapsed():
     async def run():
         async with connected() as (client, node):
@@ -296,6 +303,7 @@ def test_no_job_runs_after_a_definition_has_removed_a_declaration_that_had_lapse
     virtual_time.run(run())
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_the_stricter_release_wins_while_it_runs(client):
     async with at_work(Ledger(client, max_leased=9).worker):
@@ -309,6 +317,7 @@ async def test_the_stricter_release_wins_while_it_runs(client):
         assert (await client.queue_settings("ledger"))["max_leased"] == 9
 
 
+@pytest.mark.sweep
 def test_many_queues_share_a_few_connections_and_a_worker_without_declarations_sends_none():
     async def run():
         async with connected() as (client, node):

@@ -60,6 +60,7 @@ class Report:
     totals: dict[int, float]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "fields",
     [
@@ -81,6 +82,7 @@ async def test_a_restart_does_not_write_an_unchanged_schedule(client, fields):
     assert len(definitions(client)) == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "change", [{"cron": "0 3 * * *"}, {"time_zone": "UTC"}, {"body": True}, {"missed": "skip"}, {"repeat": 2}], ids=str
 )
@@ -93,6 +95,7 @@ async def test_the_last_start_wins_and_logs_the_change(client, change, caplog):
     assert f"changed the schedule nightly: {next(iter(change))}" in caplog.messages
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_a_new_body_keeps_the_time_of_the_next_tick(client):
     await drain(program(client, interval_seconds=3000, body=1))
@@ -147,6 +150,7 @@ async def test_a_worker_defines_only_the_schedules_of_the_queues_that_it_serves(
         await client.schedule("nightly")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_bulk", [False, True])
 @with_memory_node
 async def test_a_schedule_without_its_decorator_keeps_running_and_is_reported_once(client, caplog, is_bulk):
@@ -168,6 +172,7 @@ async def test_a_schedule_without_its_decorator_keeps_running_and_is_reported_on
     assert (await client.stats("reports"))["totals"]["acked"] == 2
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("fields", [{}, NIGHTLY], ids=["removed", "declared"])
 async def test_raftq_check_warns_of_a_schedule_without_its_decorator(client, fields):
     await drain(program(client, **NIGHTLY))
@@ -188,6 +193,7 @@ class Keys:
         return next(data.removeprefix(key) for key in self.keys if data.startswith(key))
 
 
+@pytest.mark.sweep
 async def test_each_start_encodes_the_body_with_the_current_key_and_keeps_the_next_tick(node, client):
     await drain(program(client, **NIGHTLY))
     first = await client.schedule("nightly")
@@ -235,6 +241,7 @@ def test_the_recorder_accepts_a_schedule_and_defines_nothing():
     assert len(calls) == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("fields", "text"),
     [

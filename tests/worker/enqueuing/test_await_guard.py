@@ -18,6 +18,7 @@ def welcome(client):
     return welcome
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("method", "instead"),
     [

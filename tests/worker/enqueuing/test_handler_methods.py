@@ -76,6 +76,7 @@ async def test_enqueue_many_stores_nothing_if_one_message_is_wrong(send: Any, cl
     assert await recipients(client) == []
 
 
+@pytest.mark.sweep
 async def test_a_message_takes_the_options_of_enqueue(send: Any, client: AsyncClient) -> None:
     unique = send.message(Mail("ada"), dedup_id="a", dedup_until="done")
     later = send.message(Mail("bob"), eta=datetime.now(UTC) + timedelta(hours=1), replace_key="b")

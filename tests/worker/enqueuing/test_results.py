@@ -50,6 +50,7 @@ async def test_the_return_value_is_the_result_with_its_type(node: Node, client: 
     assert (await client.queue("exports").settings())["result_seconds"] == 3600
 
 
+@pytest.mark.sweep
 async def test_a_function_in_a_thread_returns_its_result_to_any_program(node: Node) -> None:
     worker = Worker(node.url)
 
@@ -71,6 +72,7 @@ class NoThreads(ThreadPoolExecutor):
         raise AssertionError("an await has occupied a thread")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_running", [False, True], ids=["imported", "running in another thread"])
 async def test_awaiting_a_handlers_methods_occupies_no_thread(node: Node, is_running: bool) -> None:
     worker = Worker(node.url)
@@ -102,6 +104,7 @@ async def test_awaiting_a_handlers_methods_occupies_no_thread(node: Node, is_run
         assert await serving == ["ada", "bob"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("stored", "wanted", "warns"), [(2, 2_592_000, True), (60, 2, True), (1.1, 1.1, False)])
 async def test_a_result_seconds_that_differs_from_the_queues_is_logged(
     client: AsyncClient, caplog: pytest.LogCaptureFixture, stored: float, wanted: float, warns: bool
@@ -117,6 +120,7 @@ async def test_a_result_seconds_that_differs_from_the_queues_is_logged(
     assert (await client.queue_settings("exports"))["result_seconds"] == stored
 
 
+@pytest.mark.sweep
 async def test_a_failed_job_says_why(client: AsyncClient) -> None:
     worker = Worker(client)
 
@@ -149,6 +153,7 @@ def nested(depth: int) -> Any:
     return [nested(depth - 1)] if depth else 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "result",
     [
@@ -182,6 +187,7 @@ async def test_a_result_that_cannot_be_kept_does_not_repeat_the_work(
     assert "is done, but its result cannot be kept" in caplog.text
 
 
+@pytest.mark.sweep
 async def test_a_result_that_only_the_node_refuses_does_not_repeat_the_work(
     client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -274,6 +280,7 @@ async def test_work_that_stops_because_it_was_cancelled_is_not_logged_as_a_failu
     assert [record for record in caplog.records if record.levelno >= logging.ERROR] == []
 
 
+@pytest.mark.sweep
 async def test_many_results_come_together_with_their_types(node: Node, client: AsyncClient) -> None:
     worker = Worker(client)
 
@@ -319,6 +326,7 @@ def test_a_function_in_a_thread_returns_many_results(raftq_recorder: Recorder) -
     assert export.results(jobs) == [Link("ada"), Link("bob")]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_worked", [True, False])
 async def test_a_worker_sets_up_a_queue_that_was_deleted_and_created_again(
     node: Node, client: AsyncClient, has_worked: bool
@@ -344,6 +352,7 @@ async def test_a_worker_sets_up_a_queue_that_was_deleted_and_created_again(
     assert (settings["result_seconds"], settings["dead_letter_queue"]) == (600, "dead")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("days", [1, 7])
 async def test_a_late_follow_up_gets_its_results_or_learns_why_they_are_gone(node, client, days):
     then = NextMessage(queue="books", body="Faust")

@@ -27,6 +27,7 @@ from tests.client.fake_nodes import Node
 from tests.worker.helpers import QUEUE
 
 
+@pytest.mark.sweep
 async def test_handlers_enqueue_for_each_other(client: AsyncClient) -> None:
     worker, seen = Worker(client), []
 
@@ -50,6 +51,7 @@ async def test_handlers_enqueue_for_each_other(client: AsyncClient) -> None:
     assert seen == [("first second third", "v"), ("end", None)]
 
 
+@pytest.mark.sweep
 async def test_a_program_that_imports_a_handler_enqueues_for_it(node: Node) -> None:
     worker, seen = Worker(node.url), []
 
@@ -102,6 +104,7 @@ async def test_enqueue_of_an_async_handler_is_a_coroutine_function(node: Node, c
     assert {message.body for message in (await client.peek(QUEUE)).messages} == {0, 1, 2}
 
 
+@pytest.mark.sweep
 async def test_a_handler_in_a_thread_may_return_what_an_async_one_has_enqueued(node: Node, client: AsyncClient) -> None:
     worker = Worker(node.url)
 
@@ -309,6 +312,7 @@ async def test_a_transport_is_not_used_in_other_threads(client: AsyncClient) -> 
         await asyncio.to_thread(plain.enqueue, "a")
 
 
+@pytest.mark.sweep
 async def test_hooks_run_before_the_first_message_and_after_the_last(client: AsyncClient) -> None:
     worker, seen = Worker(client), []
     worker.handler(QUEUE)(lambda delivery: seen.append(delivery.body))

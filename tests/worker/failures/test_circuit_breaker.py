@@ -31,6 +31,7 @@ def test_a_bad_value_is_refused_at_once(value: Any, error: type[Exception], says
         Worker().handler(QUEUE, circuit_breaker_seconds=value)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("processes", [False, True])
 async def test_failures_in_threads_and_processes_open_the_breaker(
     node: Node,
@@ -51,6 +52,7 @@ def sync(number: int) -> None:
     assert sorted(message.body for message in (await client.queue("dead").peek()).messages) == [0, 1, 2, 3, 6]
 
 
+@pytest.mark.sweep
 async def test_a_group_keeps_its_order_through_an_outage(
     node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -15,6 +15,7 @@ async def reasons(client):
     return [message.dead_letter.reason for message in (await client.peek(f"{QUEUE}.dead")).messages]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("options", "error", "runs"),
     [
@@ -44,6 +45,7 @@ async def test_a_failing_job_ends_as_a_dead_letter_without_any_setting(client, c
     assert "forever" not in caplog.text
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_jobs_that_fail_together_become_dead_letters_although_one_request_cannot_move_them_all(
     client, monkeypatch
@@ -63,6 +65,7 @@ async def test_jobs_that_fail_together_become_dead_letters_although_one_request_
     assert (len(runs), len(await reasons(client))) == (10, 10)
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_retries_end_a_job_that_crashes_its_worker(client):
     worker = Worker(client, retries=1)

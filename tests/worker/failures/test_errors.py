@@ -21,6 +21,7 @@ from tests.worker.helpers import enqueued
 from tests.worker.memory_worker import drain, with_memory_node
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "handler",
     [
@@ -85,6 +86,7 @@ async def test_the_reason_names_the_error_of_a_task_group(client):
     assert traceback.endswith("in fetch")
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_a_nack_with_a_reason_records_nothing_else(client):
     async def job(delivery: Delivery) -> None:

@@ -13,6 +13,7 @@ from tests.client.fake_nodes import Node
 from tests.worker.helpers import QUEUE, enqueued
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_async", [False, True])
 async def test_a_nack_counts_as_a_retry_and_a_release_does_not(client: AsyncClient, is_async: bool) -> None:
     worker, failures = Worker(client, retries=2, dead_letter_queue="dead"), []
@@ -32,6 +33,7 @@ async def test_a_nack_counts_as_a_retry_and_a_release_does_not(client: AsyncClie
     assert (failures, letter.dead_letter.reason) == ([0, 1, 2, 2], "rejected: busy")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("nacks", [False, True])
 async def test_a_message_that_keeps_failing_without_a_dead_letter_queue_stays_and_is_one_error(
     client: AsyncClient, caplog: pytest.LogCaptureFixture, nacks: bool
@@ -53,6 +55,7 @@ async def test_a_message_that_keeps_failing_without_a_dead_letter_queue_stays_an
     assert (await client.stats(QUEUE))["totals"]["acked"] == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_async", [False, True])
 async def test_the_timeout_of_a_finished_job_no_longer_limits_the_lease_guard(
     node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch, is_async: bool
@@ -76,6 +79,7 @@ async def test_the_timeout_of_a_finished_job_no_longer_limits_the_lease_guard(
     assert events[:3] == [("limited", threading.get_ident()), ("worked", job_thread), ("unlimited", job_thread)]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("way", ["single", "bulk", "as another message"])
 async def test_a_job_that_is_dropped_as_its_own_duplicate_is_reported_once(
     client: AsyncClient, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, way: str

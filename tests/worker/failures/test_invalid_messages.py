@@ -93,6 +93,7 @@ def short_wait(monkeypatch):
     monkeypatch.setattr(unfit_jobs, "RELEASES_MIN", 3)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("shape", SHAPES)
 @with_memory_node
 async def test_a_message_of_a_newer_producer_keeps_its_place_until_the_new_release_runs_it(client, shape):
@@ -108,6 +109,7 @@ async def test_a_message_of_a_newer_producer_keeps_its_place_until_the_new_relea
     assert (totals["nacked"], totals["dead_lettered"]) == (0, 0)
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("short_wait")
 @pytest.mark.parametrize("shape", SHAPES)
 @with_memory_node
@@ -120,6 +122,7 @@ async def test_a_message_that_no_release_reads_becomes_a_dead_letter_and_its_gro
     assert reason.startswith((f"rejected: {INVALID_BODY}: ", f"rejected: {QUEUE} has handlers for "))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("shape", ["single", "bulk", "unknown kind"])
 @pytest.mark.parametrize(
     ("options", "queue_settings"),
@@ -157,6 +160,7 @@ async def test_the_programs_own_rejection_does_not_wait_whatever_its_text(client
     assert len(await dead_letters(client)) == 1
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_a_middleware_can_still_rewrite_the_body_and_may_wrap_the_error_in_a_group(client):
     worker, paid = release(client, "old")
@@ -173,6 +177,7 @@ async def test_a_middleware_can_still_rewrite_the_body_and_may_wrap_the_error_in
     assert paid == [1, 2]
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("short_wait")
 @settings(max_examples=6)
 @given(releases=st.integers(1, 2), postponing=st.lists(st.booleans(), min_size=1, max_size=3))
@@ -216,6 +221,7 @@ async def test_the_log_warns_once_and_why_and_the_history_name_the_wait(client, 
     assert "Invalid enum value 'invoice'" in hold.text
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("shape", SHAPES)
 @pytest.mark.parametrize(
     ("options", "seconds", "state"), [({}, 3599, "delayed"), ({}, 3700, "dead"), ({"retries": 1}, 0, "dead")]
@@ -249,6 +255,7 @@ def test_a_recorder_otherwise_raises_the_error():
             recorder.work(worker)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("seconds", "waits"), [(60, False), (2 * 3600 - 60, False), (3 * 3600, True)])
 @with_memory_node
 async def test_a_message_that_could_expire_during_its_wait_is_a_dead_letter_at_once(

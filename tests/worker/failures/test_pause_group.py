@@ -30,6 +30,7 @@ def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
     return [text for text in caplog.messages if "cannot pause a group" in text]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("prefix", "process"), [("async ", False), ("", False), ("", True)])
 async def test_a_handler_pauses_only_its_group(
     node: Node,
@@ -72,6 +73,7 @@ async def test_a_bulk_handler_pauses_only_the_group_for_which_it_raises(node: No
     assert list(node.replica.stale().paused_groups(f"default/{QUEUE}", 10)) == ["a"]
 
 
+@pytest.mark.sweep
 async def test_a_bulk_handler_gets_each_group_of_a_split_list_once_however_many_are_paused(
     node: Node, client: AsyncClient
 ) -> None:
@@ -89,6 +91,7 @@ async def test_a_bulk_handler_gets_each_group_of_a_split_list_once_however_many_
     assert calls == [keys, *keys]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("how", ["client", "stream", "delivery", "block"])
 @pytest.mark.parametrize("partitions", [None, 3])
 async def test_each_release_pauses_the_group(node: Node, client: AsyncClient, how: str, partitions: int | None) -> None:

@@ -30,6 +30,7 @@ def test_a_pause_that_is_cut_or_unreadable_is_reported_once(
     assert [line.endswith(says or "") for line in caplog.messages] == ([True] if says else [])
 
 
+@pytest.mark.sweep
 @in_virtual_time
 async def test_repeated_pauses_are_summarized_and_a_message_that_keeps_pausing_is_reported(
     caplog: pytest.LogCaptureFixture,

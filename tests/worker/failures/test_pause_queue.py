@@ -63,6 +63,7 @@ def test_a_subclass_with_other_arguments_survives_pickling() -> None:
     assert pickle.loads(pickle.dumps(Throttled())).seconds == 5
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("prefix", "process"), [("async ", False), ("", False), ("", True)])
 async def test_a_handler_pauses_its_queue_without_a_failure(
     node: Node,
@@ -90,6 +91,7 @@ from raftq import Delivery, PauseQueue
     assert totals["nacked"] + totals["rejected"] + totals["expired"] == 0
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("how", ["client", "stream", "transaction", "delivery", "block"])
 async def test_each_release_pauses_the_queue(node: Node, client: AsyncClient, how: str) -> None:
     await enqueued(client, 1)
@@ -121,6 +123,7 @@ class _Throttled(PauseQueue):
         self.status = status
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("error", "seconds"),
     [
@@ -153,6 +156,7 @@ async def test_a_subclass_or_a_group_of_only_pauses_pauses_the_queue(
     assert seconds is None or await pause_ms(client) == seconds * 1000
 
 
+@pytest.mark.sweep
 async def test_pauses_neither_open_nor_close_the_circuit_breaker(node: Node, client: AsyncClient) -> None:
     worker, states = Worker(client), list[bool]()
     steps = ["pause"] * FAILURES_TO_OPEN + ["fail"] * FAILURES_TO_OPEN + ["pause", "succeed"]

@@ -68,6 +68,7 @@ async def test_a_message_that_one_more_crash_would_dead_letter_is_not_held_while
     assert events == [("leased mails", 0), ("leased images", 0)]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("refusal", [Busy(429, {}), Refused(507, {})], ids=["overloaded", "other"])
 @with_memory_node
 async def test_a_refused_record_of_a_lone_attempt_does_not_give_up_a_good_message(client, refusal, monkeypatch):
@@ -88,6 +89,7 @@ async def test_a_refused_record_of_a_lone_attempt_does_not_give_up_a_good_messag
     assert (refusals, await dead_bodies(client)) == ([], [])
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_a_bulk_handler_finds_a_poison_message_among_dead_letters_that_keep_their_old_reason(client):
     worker, crashes = Worker(client, retries=1, dead_letter_queue="dead"), []
@@ -131,6 +133,7 @@ async def test_no_job_starts_until_the_cluster_has_the_ack_of_a_lone_attempt(cli
     assert acked == [0, 1]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_leased_again", [False, True])
 @pytest.mark.parametrize("end", ["ack", "lost lease", "timeout in ack"])
 @with_memory_node

@@ -64,6 +64,7 @@ async def test_values_that_no_node_accepts_are_cut(client):
     assert (await client.queue_settings(QUEUE))["dead_letter_queue"] == "dead"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("others", "limit"), [([None], 20), ([None, 30], 32), ([3], 2**53 - 1)])
 @with_memory_node
 async def test_endless_retries_do_not_spread_to_a_handler_without_retries(client, caplog, others, limit):

@@ -27,6 +27,7 @@ async def delays(client, error, jobs=1, **options):
     return {tuple(round(after - before) for before, after in pairwise(times)) for times in starts.values()}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("error", "options", "wanted"),
     [
@@ -44,6 +45,7 @@ async def test_a_failure_gets_its_delays(client, error, options, wanted):
     assert await delays(client, error, **options) == {wanted}
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_a_circuit_breaker_respects_the_delay_of_retry_later(client):
     assert await delays(client, RetryLater(delay_seconds=5), jobs=10, circuit_breaker_seconds=600) == {(5, 5)}

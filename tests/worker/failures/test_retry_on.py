@@ -31,6 +31,7 @@ async def dead_letters(client):
     return [message async for message in client.find("dead")]
 
 
+@pytest.mark.sweep
 @HANDLERS
 async def test_only_listed_exceptions_are_retried_in_each_kind_of_handler(client, handler, monkeypatch):
     monkeypatch.setenv(error_program.VARIABLE, handler)
@@ -82,6 +83,7 @@ async def count_attempts(client, error, **options):
     return len(attempts)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("error", "attempts"),
     [
@@ -187,6 +189,7 @@ def test_an_unusable_retry_on_is_refused_at_the_declaration(retry_on, text):
         Worker(dead_letter_queue="dead").handler(QUEUE, retry_on=retry_on)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("options", "settings", "expected"),
     [

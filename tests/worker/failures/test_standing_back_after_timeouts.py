@@ -49,6 +49,7 @@ class HangingFleet(Fleet):
         return min(starts, default=float("inf"))
 
 
+@pytest.mark.sweep
 @in_virtual_time
 async def test_a_worker_without_retries_works_again_when_its_locks_have_ended(caplog) -> None:
     async with HangingFleet(5, 20, retries=0) as fleet:

@@ -1,5 +1,6 @@
 """The rule by which a worker stands back, under any order of events."""
 
+import pytest
 from hypothesis import given, settings, strategies
 
 from raftq.worker.failures.streak import UNREAD, Streak
@@ -28,6 +29,7 @@ def admit(streak: Streak, job_id: str, now: float, failures: int = 0, *, is_last
     return streak.admit(job_id, failures, 0, now, is_last_attempt=is_last)
 
 
+@pytest.mark.sweep
 @settings(max_examples=60)
 @given(EVENTS, strategies.booleans())
 def test_a_worker_stands_back_only_after_an_ack_elsewhere_and_then_runs_no_last_attempt(events, keeps_results) -> None:

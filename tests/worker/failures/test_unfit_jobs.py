@@ -48,6 +48,7 @@ async def release_as_older_workers(client, clock, times):
         clock.now += 10
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("age_seconds", [0, 86_400])
 @with_memory_node
 async def test_the_delay_doubles_for_an_hour_and_then_each_delivery_fails(client, clock, age_seconds):
@@ -57,6 +58,7 @@ async def test_the_delay_doubles_for_an_hour_and_then_each_delivery_fails(client
     assert sum(DELAYS) >= 3600
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_the_quick_releases_of_older_workers_do_not_shorten_the_hour_of_a_delayed_job(client, clock):
     await client.queue(QUEUE).enqueue(1, attributes=REFUND)
@@ -75,6 +77,7 @@ async def test_time_without_deliveries_does_not_end_the_wait(client, clock):
     assert await deliver(client, clock) == 20
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("verb", ["nack", "reject"])
 @with_memory_node
 async def test_a_job_gets_a_new_hour_after_an_attempt_of_another_release_or_a_redrive(client, clock, verb):
@@ -110,6 +113,7 @@ def worker_of(client, kind, seen):
     return worker
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_jobs_of_a_newer_release_do_not_use_up_a_rate_limit(client):
     await client.queue(QUEUE).define(rate_limit=1)
@@ -124,6 +128,7 @@ async def unfit_causes(client, *queue):
     return [cause for cause in await client.causes(*queue) if cause.type == "unfit-jobs"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_codec", [False, True])
 def test_why_names_the_unknown_kind_and_the_newer_worker_gets_the_progress(has_codec, clock):
     codec = SimpleNamespace(encode=lambda data: data[::-1], decode=lambda data: data[::-1]) if has_codec else None

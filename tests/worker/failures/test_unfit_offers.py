@@ -60,6 +60,7 @@ async def fleet(**settings):
         yield found
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("settings", "options"),
     [
@@ -90,6 +91,7 @@ def test_a_new_worker_gets_its_jobs_beside_old_ones(settings, options, has_resta
     virtual_time.run(run())
 
 
+@pytest.mark.sweep
 def test_a_release_that_cannot_run_the_jobs_gets_each_once():
     async def run():
         async with fleet() as f:
@@ -104,6 +106,7 @@ def test_a_release_that_cannot_run_the_jobs_gets_each_once():
     virtual_time.run(run())
 
 
+@pytest.mark.sweep
 def test_more_releases_than_a_job_remembers_do_not_pass_it_around_without_a_pause():
     async def run():
         async with fleet() as f:
@@ -129,6 +132,7 @@ def test_releases_whose_processes_refuse_a_job_do_not_pass_it_around_without_a_p
     virtual_time.run(run())
 
 
+@pytest.mark.sweep
 def test_a_pause_and_a_workers_groups_are_respected():
     async def run():
         async with fleet(max_leased_per_group=1) as f:
@@ -179,6 +183,7 @@ def test_a_token_with_only_consume_is_enough():
     virtual_time.run(run())
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("partitions", [None, 3])
 def test_a_refusal_wakes_the_poll_that_already_waits(partitions):
     async def run():
@@ -229,6 +234,7 @@ def test_jobs_beyond_a_full_index_run_by_their_timers(monkeypatch):
     virtual_time.run(run())
 
 
+@pytest.mark.sweep
 @pytest.mark.plants_defects
 def test_a_bug_of_the_index_leaves_the_jobs_to_their_timers(monkeypatch):
     monkeypatch.setattr(unfit_waits, "decode_wait", lambda _: {}["bug"])
@@ -246,6 +252,7 @@ def test_a_bug_of_the_index_leaves_the_jobs_to_their_timers(monkeypatch):
     virtual_time.run(run())
 
 
+@pytest.mark.sweep
 def test_a_job_that_has_fitted_gets_a_new_hour_in_a_later_rollback(monkeypatch):
     """The job postpones itself, which counts no failure."""
     monkeypatch.setattr(unfit_jobs, "WAIT_SECONDS", 0)
@@ -284,6 +291,7 @@ def test_the_story_of_a_waiting_job_says_why():
     virtual_time.run(run())
 
 
+@pytest.mark.sweep
 @settings(max_examples=12, deadline=None)
 @given(st.lists(st.sampled_from(["waits", "scheduled", "rescheduled", "retried", "postponed"]), min_size=1, max_size=5))
 def test_of_all_delayed_jobs_only_those_that_wait_for_a_release_run_early(fates):

@@ -33,6 +33,7 @@ async def ignoring(free: asyncio.Event) -> None:
             await free.wait()
 
 
+@pytest.mark.sweep
 async def test_after_its_timeout_the_message_has_failed_and_the_next_one_gets_its_place(
     client: AsyncClient, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -60,6 +61,7 @@ async def test_after_its_timeout_the_message_has_failed_and_the_next_one_gets_it
     assert "failed: TimeoutError: it took longer than timeout_seconds=0.15" in caplog.text
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("stops", [1, 2])
 async def test_the_worker_ends_after_its_grace_or_a_second_stop(client: AsyncClient, stops: int) -> None:
     worker, free = Worker(client, grace_seconds=0.05 if stops == 1 else 1000), asyncio.Event()
@@ -115,6 +117,7 @@ def test_an_abandoned_thread_learns_that_its_worker_has_ended() -> None:
         loop.run(asyncio.sleep(0))
 
 
+@pytest.mark.sweep
 async def test_a_cancelled_message_gives_its_place_to_the_next_one(node: Node, client: AsyncClient) -> None:
     worker, free, seen = Worker(client, concurrency=1), asyncio.Event(), list[Delivery]()
 

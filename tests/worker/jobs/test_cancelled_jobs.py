@@ -60,6 +60,7 @@ def look_at(delivery, look):
             LOOKS[look](delivery)
 
 
+@pytest.mark.sweep
 @each_look
 @pytest.mark.usefixtures("_quick_notices")
 async def test_a_thread_is_acked_unless_it_has_learned_of_its_cancellation(client, look):
@@ -100,6 +101,7 @@ async def test_a_thread_is_acked_unless_it_has_learned_of_its_cancellation(clien
     assert events[2:] == ["rollback 0" if look else "commit 0", "start 1", "commit 1"]
 
 
+@pytest.mark.sweep
 @each_look
 def test_a_recorder_acks_a_cancelled_job_unless_it_has_learned_of_that(look):
     worker = Worker()
@@ -115,6 +117,7 @@ def test_a_recorder_acks_a_cancelled_job_unless_it_has_learned_of_that(look):
         assert (job.status().state, job.status().cancelled) == ("dead" if look else "acked", True)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("look", [None, "lost"])
 @pytest.mark.parametrize("end", ["ack", "block"])
 @pytest.mark.usefixtures("_quick_notices")
@@ -155,6 +158,7 @@ async def test_a_coroutine_that_a_plain_function_has_returned_is_interrupted(cli
         assert await end_of(client, first) == ("dead", ["refund"])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("start_seconds", [0.1, 1.4, 1.9])
 @with_memory_node
 async def test_an_async_job_keeps_its_group_until_it_has_cleaned_up(client, start_seconds):
@@ -178,6 +182,7 @@ async def test_an_async_job_keeps_its_group_until_it_has_cleaned_up(client, star
     assert events == ["start 0", "cleaned up", "start 1"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("timeout_seconds", [None, 100])
 @pytest.mark.parametrize("second_group", ["ada", "bob"])
 @with_memory_node
@@ -202,6 +207,7 @@ async def test_a_cancelled_thread_that_hangs_frees_its_group_and_its_slot_at_the
     assert starts[1] - starts[0] == pytest.approx(timeout_seconds or CANCELLED_SECONDS_MAX, abs=3)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("end", ["returns", "looks", "raises"])
 @with_memory_node
 async def test_a_bulk_call_keeps_a_cancelled_message_and_acks_it_only_if_it_has_done_its_work(client, end):
@@ -249,6 +255,7 @@ async def test_a_lost_lease_is_no_cancellation(client):
     assert seen == [(True, False), (True, True)]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_second_checkpoint", [False, True])
 @pytest.mark.usefixtures("_quick_notices")
 async def test_a_thread_learns_of_its_cancellation_only_before_a_checkpoint(client, has_second_checkpoint):
@@ -289,6 +296,7 @@ def test_a_recorder_acks_a_job_that_is_cancelled_within_its_last_checkpoint():
         assert job.status().state == "acked"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("form", ["single", "bulk", "bulk with another message"])
 @pytest.mark.parametrize("look", [None, "lost"])
 @pytest.mark.usefixtures("_quick_notices")
@@ -338,6 +346,7 @@ def declare_async(worker, form, function):
         worker.bulk_handler("jobs", size=1, concurrency=2)(many)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("form", ["single", "bulk"])
 @pytest.mark.parametrize("hangs", [False, True])
 @pytest.mark.usefixtures("_quick_notices")
@@ -378,6 +387,7 @@ async def test_an_async_job_keeps_its_group_while_its_executor_call_runs(client,
         may_end.set()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("form", ["single", "bulk"])
 @pytest.mark.usefixtures("_quick_notices")
 async def test_a_cancelled_job_waits_for_no_executor_call_of_other_work(client, form):

@@ -65,6 +65,7 @@ async def enqueue(client, follower, count):
         await client.enqueue("jobs", [NewMessage(body=number, batch="all") for number in range(count)])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("follower", FOLLOWED)
 def test_an_idle_worker_sends_an_ack_that_something_follows_at_once(follower):
     [returned_at], [(sent_at, _)] = run(follower, 1)
@@ -76,6 +77,7 @@ def test_an_ack_that_nothing_follows_still_lingers():
     assert sent_at == pytest.approx(returned_at + LINGER_SECONDS)
 
 
+@pytest.mark.sweep
 @settings(max_examples=12)
 @given(follower=st.sampled_from(FOLLOWED), count=st.integers(60, 150))
 def test_under_a_backlog_only_the_last_acks_need_more_requests_than_plain_ones(follower, count):

@@ -112,6 +112,7 @@ def raises_in_the_loop(error: BaseException) -> Callable[[Delivery], Awaitable[N
     return handler
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("how", [raises, raises_in_the_loop])
 @pytest.mark.parametrize(
     ("error", "reason"),
@@ -169,6 +170,7 @@ class Proxy:
         raise LookupError("outside of a request")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_async", [True, False])
 async def test_a_handler_may_return_a_proxy_that_cannot_be_asked_for_its_type(
     client: AsyncClient, is_async: bool
@@ -183,6 +185,7 @@ async def test_a_handler_may_return_a_proxy_that_cannot_be_asked_for_its_type(
     assert worker.counts.ended == {(QUEUE, "acked"): 1}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_async", [True, False])
 async def test_a_progress_that_cannot_be_written_is_an_error_of_its_handler_alone(
     client: AsyncClient, is_async: bool
@@ -242,6 +245,7 @@ def test_a_handler_with_a_yield_is_refused(function: Callable[..., Any]) -> None
         Worker().handler(QUEUE)(function)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("returned", "kind"),
     [(numbers, "generator"), (more_numbers, "async_generator"), (lambda given: map(print, [given]), "map")],
@@ -272,6 +276,7 @@ def by_name(order):  # type: ignore[no-untyped-def]
     return order.to
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("function", [by_key, by_name])
 async def test_a_handler_that_uses_the_delivery_as_the_body_gets_an_explanation(
     client: AsyncClient, function: Callable[..., Any]
@@ -283,6 +288,7 @@ async def test_a_handler_that_uses_the_delivery_as_the_body_gets_an_explanation(
     assert "as `order: dict`" in said
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "settle",
     [
@@ -411,6 +417,7 @@ async def test_a_task_that_a_handler_cancels_or_does_not_await_is_no_failure(cli
     assert worker.counts.ended == {(QUEUE, "acked"): 1}
 
 
+@pytest.mark.sweep
 def test_a_coroutine_of_another_task_that_is_collected_during_a_handler_is_no_failure() -> None:
     circle = list[Any]()
     gc.disable()  # else it may be collected before the handler runs
@@ -491,6 +498,7 @@ async def test_a_hanging_thread_is_abandoned_after_its_timeout(
         free.set()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", [Delivery, SyncDelivery])
 @pytest.mark.parametrize(
     ("settle", "counted"),
@@ -590,6 +598,7 @@ async def test_a_refused_transaction_does_not_settle_the_message(node: Node, cli
         break
 
 
+@pytest.mark.sweep
 async def test_many_equal_failures_are_counted(
     client: AsyncClient, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

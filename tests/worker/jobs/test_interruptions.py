@@ -41,6 +41,7 @@ async def totals(client, *names):
     return [found[name] for name in names]
 
 
+@pytest.mark.sweep
 @in_bulk_too
 async def test_a_thread_that_has_timed_out_passes_no_guard(client, is_bulk):
     worker = Worker(client, retries=0, dead_letter_queue="dead", timeout_seconds=0.2)
@@ -177,6 +178,7 @@ async def test_no_checkpoint_begins_between_a_timeout_and_the_settlement(client,
         await leftovers[0]
 
 
+@pytest.mark.sweep
 async def test_the_long_job_of_the_manual_resumes_after_a_shutdown(client, pytestconfig):
     page = (pytestconfig.rootpath / "docs/writing-jobs/checkpoints.md").read_text()
     [code] = [block for block in re.findall(r"```python\n(.*?)```", page, re.DOTALL) if "is_stopping" in block]
@@ -198,6 +200,7 @@ async def test_the_long_job_of_the_manual_resumes_after_a_shutdown(client, pytes
     assert (await queue.stats())["totals"]["nacked"] == 0
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("other", "nacks"), [(Rejected("no card"), 0), (OSError("no route"), 2)])
 @with_memory_node
 async def test_a_group_of_nothing_but_rejections_rejects_its_message(client, other, nacks):

@@ -22,6 +22,7 @@ async def add_suspect(client, max_failures=20):
     await crash(client, 1)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_bulk", [False, True])
 @pytest.mark.parametrize("max_failures", [2, 20], ids=["released for the wait", "held"])
 @with_memory_node
@@ -112,6 +113,7 @@ async def test_a_lone_attempt_without_a_settlement_stops_other_clusters_briefly_
     assert 300 <= began["far"] - began[QUEUE] < 304
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("thread", ["none", "of a handler", "of a job's executor call", "of the program"])
 async def test_an_attempt_beside_an_abandoned_thread_is_not_recorded_as_alone(node, client, monkeypatch, thread):
     monkeypatch.setattr(isolation, "ABANDONED_WAIT_SECONDS", 0.0)
@@ -154,6 +156,7 @@ async def test_an_attempt_beside_an_abandoned_thread_is_not_recorded_as_alone(no
     assert fields_sent["expiry_reason"] == (thread in ("none", "of the program"))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("max_failures", [2, 20], ids=["released for the wait", "held"])
 @with_memory_node
 async def test_a_job_that_waits_for_the_suspect_does_not_stop_the_worker_forever(client, monkeypatch, max_failures):
@@ -177,6 +180,7 @@ async def test_a_job_that_waits_for_the_suspect_does_not_stop_the_worker_forever
         await has_child_run.wait()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("queue", [QUEUE, "children"])
 @pytest.mark.parametrize("max_failures", [2, 20], ids=["released for the wait", "held"])
 @with_memory_node

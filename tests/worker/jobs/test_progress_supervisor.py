@@ -51,6 +51,7 @@ async def outcome_of(client, work, **options):
     return times[1] - times[0], dead[0].dead_letter.reason if dead else None
 
 
+@pytest.mark.sweep
 @settings(max_examples=25)
 @given(
     limit=st.sampled_from([0.5, 2.05, 40]),
@@ -87,6 +88,7 @@ async def test_extending_the_lease_is_no_progress(client):
     assert (round(seconds), STALLED in reason) == (10, True)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("way", PROGRESS)
 @pytest.mark.parametrize("options", [{}, {"progress_timeout_seconds": 5}])
 @with_memory_node
@@ -169,6 +171,7 @@ async def test_the_lease_guard_follows_the_progress_of_a_job_that_may_block_the_
     assert limits == [5, 5, 5, 2]
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_a_job_that_beats_for_an_hour_does_not_seem_to_hang(client, caplog):
     async def work(delivery):

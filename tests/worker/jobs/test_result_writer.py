@@ -67,6 +67,7 @@ async def test_bulk_calls_that_return_the_same_dicts_each_get_their_own_values(c
     assert await stored_results(client, ids) == [{"number": number} for number in range(20)]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_bulk", [False, True])
 @with_memory_node
 async def test_the_thread_of_a_job_writes_its_result_once_before_it_takes_another_job(client, is_bulk):
@@ -124,6 +125,7 @@ def test_a_handler_process_translates_a_lazy_string_before_it_pickles_the_result
     assert safe_unpickle(pickle_result({"text": GREETING})) == {"text": "Hello"}
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_a_result_that_nothing_wants_is_not_written_and_a_future_gives_its_value(client):
     worker, dumps = Worker(client), []

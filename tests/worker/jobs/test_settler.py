@@ -35,6 +35,7 @@ async def test_a_timeout_during_a_transaction_releases_the_message(client, monke
     assert (failures, round(now())) == ([0, 0], 1)
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_a_request_for_settings_that_nobody_awaits_fails_silently(client, caplog):
     async def fail(_queue):
@@ -80,6 +81,7 @@ async def test_an_unused_message_is_released_after_an_outage(client, monkeypatch
     assert (await client.stats(QUEUE))["ready"] == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("action", "timeout_seconds", "retries", "attempts", "dead"),
     [
@@ -157,6 +159,7 @@ async def test_the_late_polls_of_closed_consumers_lease_nothing(client, monkeypa
     assert (await client.stats(QUEUE))["leased"] == 0
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("action", "error", "retries", "outcome", "levels", "reason"),
     [
@@ -226,6 +229,7 @@ async def test_a_result_that_comes_after_the_ack_is_reported(client, caplog, ack
     assert logged_levels(caplog) == ["ERROR"] * errors
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("status", "is_needed", "outcome", "follow_ups", "levels"),
     [

@@ -39,6 +39,7 @@ async def totals(client, *names):
     return [found[name] for name in names]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("event", ["loss", "cancellation"])
 @pytest.mark.parametrize(("size", "expected_seconds"), [(None, 0.05), (1, 0.1), (2, 5)])
 @with_memory_node

@@ -91,6 +91,7 @@ async def logs_of(client, job):
     return [attempt.log for attempt in (await client.story(job.id, logs=True)).logs]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("mode", MODES)
 async def test_each_attempt_keeps_the_end_of_its_own_lines(client, mode, monkeypatch):
     monkeypatch.setenv("LOGGING_MODE", mode)
@@ -118,6 +119,7 @@ async def test_each_attempt_keeps_the_end_of_its_own_lines(client, mode, monkeyp
     assert await logs_of(client, following) == ["follows, attempt 1\n"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("mode", MODES)
 async def test_only_the_programs_own_log_keeps_the_key_of_a_url(client, mode, monkeypatch):
     monkeypatch.setenv("LOGGING_MODE", mode)
@@ -160,6 +162,7 @@ async def test_concurrent_jobs_do_not_mix_and_only_those_with_the_option_send_li
     assert [await logs_of(client, job) for job in jobs] == expected
 
 
+@pytest.mark.sweep
 async def test_a_job_keeps_the_lines_after_its_own_ack_and_a_dead_letter_keeps_none(client):
     worker = Worker(client, keep_log=True, retries=0)
 
@@ -182,6 +185,7 @@ async def test_a_job_keeps_the_lines_after_its_own_ack_and_a_dead_letter_keeps_n
     assert "buried" not in str(await logs_of(client, failed))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("end", ["timeout", "cancellation", "shutdown"])
 async def test_an_interrupted_job_keeps_its_lines(client, end):
     worker, has_begun = Worker(client, keep_log=True, retries=0, grace_seconds=0), asyncio.Event()
@@ -205,6 +209,7 @@ async def test_an_interrupted_job_keeps_its_lines(client, end):
     assert [text[:6] for text in await logs_of(client, job)] == ["began\n"]
 
 
+@pytest.mark.sweep
 async def test_a_codec_encodes_logs_and_tracebacks(node, client):
     async with AsyncClient(URL, transport=node, codec=Cipher()) as encoding:
         worker, task = build("coroutine", encoding)
@@ -377,6 +382,7 @@ def test_keep_log_takes_only_a_bool():
         Worker(keep_log="debug")
 
 
+@pytest.mark.sweep
 @given(st.lists(st.tuples(st.text(min_size=1, max_size=4), st.sampled_from([1, 100, 2100, 9000])), max_size=12))
 def test_a_log_is_bounded_and_accounts_for_every_record(parts):
     records = [(text * count).replace("\n", " ") for text, count in parts]
@@ -392,6 +398,7 @@ def test_a_log_is_bounded_and_accounts_for_every_record(parts):
         assert line == record if is_short else (line[:500], line[-500:]) == (record[:500], record[-500:])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", [logging.FileHandler, logging.handlers.WatchedFileHandler])
 async def test_each_line_is_kept_once_while_the_copied_handler_changes(client, kind):
     worker, task = build("coroutine", client)
@@ -440,6 +447,7 @@ CHANGES = {
 }
 
 
+@pytest.mark.sweep
 @given(changes=st.lists(st.sampled_from(sorted(CHANGES)), unique=True), as_filter=st.booleans())
 def test_a_formatter_that_changes_its_record_writes_the_same_line_with_a_kept_log(changes, as_filter):
     class Changing(logging.Formatter):

@@ -71,6 +71,7 @@ class Program:
         return [number for _, number, _ in self.starts]
 
 
+@pytest.mark.sweep
 @settings(max_examples=5)
 @given(st.lists(st.integers(0, 5), min_size=1, max_size=4), st.sampled_from([0.3, 1.7]), st.booleans())
 def test_the_running_jobs_follow_the_capacity_and_none_is_interrupted(numbers, seconds, is_bulk):
@@ -91,6 +92,7 @@ def test_the_running_jobs_follow_the_capacity_and_none_is_interrupted(numbers, s
     run()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("value", "count"),
     [
@@ -163,6 +165,7 @@ async def test_a_list_that_is_still_being_collected_is_released_at_0(client):
         assert (program.starts, (await client.stats(QUEUE))["ready"]) == ([], 2)
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_a_suspect_whose_turn_comes_at_0_is_released(client):
     program = Program(client, True, 20, retries=1, dead_letter_queue="dead")
@@ -186,6 +189,7 @@ async def test_a_suspect_whose_turn_comes_at_0_is_released(client):
     assert program.numbers() == [0]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("fault", [OSError("no sensor"), asyncio.CancelledError(), NotImplemented, "4", math.nan, [4]])
 @pytest.mark.parametrize("before", [None, 2])
 @with_memory_node
@@ -205,6 +209,7 @@ async def test_after_an_error_or_a_hang_the_last_number_stays_and_a_shutdown_doe
     assert ("not called again until it returns: restart this worker" in caplog.text) == (fault is NotImplemented)
 
 
+@pytest.mark.sweep
 @each_kind
 @with_memory_node
 async def test_a_call_that_waits_for_its_ack_is_not_running(client, is_bulk, monkeypatch):
@@ -255,6 +260,7 @@ async def test_until_empty_waits_for_the_capacity(client):
     assert program.starts[0][0] >= 5
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_the_handlers_of_different_groups_share_the_number_and_none_starves(client):
     program = Program(client, 1, 0.7, groups=["ada"])
@@ -271,6 +277,7 @@ async def test_the_handlers_of_different_groups_share_the_number_and_none_starve
     assert {100, 101, 102} < set(program.numbers())
 
 
+@pytest.mark.sweep
 @given(st.data(), st.lists(st.integers(1, 5), min_size=1, max_size=4), st.integers(0, 9))
 def test_the_shares_of_a_queue_never_allow_more_jobs_than_its_capacity(data, concurrencies, turn):
     capacity = data.draw(st.integers(0, sum(concurrencies)))

@@ -16,6 +16,7 @@ from tests.worker.helpers import QUEUE, at_work, enqueued
 QUEUES = ["a", "b", "c", "d"]
 
 
+@pytest.mark.sweep
 async def test_handlers_take_turns_and_other_messages_stay_ready(
     client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -11,6 +11,7 @@ from tests.worker.helpers import QUEUE, at_work, enqueued
 from tests.worker.memory_worker import dead_bodies, drain, with_memory_node
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("nacks", [False, True])
 @pytest.mark.parametrize("was_in_crash", [False, True])
 @with_memory_node
@@ -35,6 +36,7 @@ async def test_a_last_attempt_stops_other_jobs_only_if_its_message_was_in_a_cras
     assert ("may crash workers" in caplog.text) == was_in_crash
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_slow_jobs_that_were_prefetched_behind_quick_ones_are_released(client):
     worker = Worker(client, concurrency=1, dead_letter_queue="dead")
@@ -66,6 +68,7 @@ async def worker_beside_long_jobs(client, job_seconds, calls):
     return worker
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("job_seconds", "calls_min"), [(3, 6), (10, 4), (30, 3)])
 @with_memory_node
 async def test_a_rate_limited_queue_gets_its_turns_beside_long_jobs(client, job_seconds, calls_min):
@@ -91,6 +94,7 @@ async def test_a_busy_worker_leaves_a_rate_limited_message_to_others(client):
         assert (await client.stats("partner"))["ready"] == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("hangs", [False, True])
 @with_memory_node
 async def test_a_rate_limited_queue_that_is_empty_or_silent_costs_the_others_little(client, hangs, monkeypatch):
@@ -117,6 +121,7 @@ async def test_a_rate_limited_queue_that_is_empty_or_silent_costs_the_others_lit
         assert hangs or requests[-1] == 9  # the worker has become idle
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("last_failure", ["crash", "nack"])
 @with_memory_node
 async def test_releases_neither_make_a_suspect_nor_hide_the_last_crash(client, last_failure, caplog):

@@ -80,6 +80,7 @@ async def test_a_redriven_job_that_runs_is_told_to_stop(client):
     assert (await job.acancel(), (await client.job("jobs", leased.id)).cancelled) == (False, True)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("method", ["job", "cancel_message"])
 @pytest.mark.parametrize(("move", "is_cancelled"), [(edit, True), (reject, False)])
 @with_memory_node
@@ -148,6 +149,7 @@ async def test_cancel_refuses_an_external_id_but_a_read_finds_nothing(client):
     )
 
 
+@pytest.mark.sweep
 @given(st.text(max_size=12).filter(lambda text: identifiers.parse_message_id(text) is None))
 def test_cancel_refuses_any_text_that_is_no_message_id(text):
     with Recorder(), pytest.raises(ValueError, match="job_by_external_id"):
@@ -159,6 +161,7 @@ def test_a_recorder_cancels_no_unknown_job():
         assert not task(Worker()).job("9-0-9").cancel()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_redriven", [False, True])
 @pytest.mark.parametrize("end", ["ack", "nack", "reject"])
 @pytest.mark.parametrize("settings", [{}, {"result_seconds": 60}])

@@ -55,6 +55,7 @@ async def test_the_result_of_a_chain_has_the_type_of_its_last_step(client):
     assert await jobs[0].aresult() == 7
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_a_program_without_the_last_task_gets_plain_json(client):
     shop = Shop(Worker(client))
@@ -102,6 +103,7 @@ class Reversing:
     decode = encode
 
 
+@pytest.mark.sweep
 async def test_results_and_errors_of_later_steps_pass_through_the_codec():
     async with AsyncClient(URL, transport=MemoryNode(), codec=Reversing()) as client:
         shop = Shop(Worker(client))

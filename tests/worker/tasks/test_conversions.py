@@ -73,6 +73,7 @@ SCALARS = st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_
 KEYS = st.text(max_size=2) | st.integers()
 
 
+@pytest.mark.sweep
 @given(
     st.recursive(SCALARS, lambda items: st.lists(items) | st.tuples(items) | st.dictionaries(KEYS, items), max_leaves=6)
 )

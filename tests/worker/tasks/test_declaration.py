@@ -59,6 +59,7 @@ def test_only_dedup_ids_and_replace_keys_get_the_prefix_and_only_once():
     assert keys == ("shop.welcome:7", "shop.welcome:a", str(UUID(int=1)), "paid")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("options", "text"),
     [
@@ -84,6 +85,7 @@ def test_a_wrong_option_of_a_call_is_refused(options, text):
     assert not recorder.messages
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("call", "text"),
     [

@@ -44,6 +44,7 @@ async def test_the_lookup_asks_each_queue_of_the_task(client):
         await export.ajob_by_external_id(8)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_queue", [False, True])
 @with_memory_node
 async def test_an_unknown_id_raises_and_names_the_outbox(client, has_queue):
@@ -140,6 +141,7 @@ async def named_after_each_step(export, until, work):
 EXPECTED = {None: [0, 0, 2, 2, 0, 2, 6, 6], "done": [0, 0, 2, 2, 4, 4, 6, 6], "leased": [0, 0, 2, 2, 4, 4, 6, 6]}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("until", EXPECTED)
 @with_memory_node
 async def test_the_name_of_a_duplicate_leads_to_the_holder_of_its_key(client, until):
@@ -147,6 +149,7 @@ async def test_the_name_of_a_duplicate_leads_to_the_holder_of_its_key(client, un
     assert await named_after_each_step(task(worker), until, lambda: drain(worker)) == EXPECTED[until]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("until", EXPECTED)
 async def test_the_recorder_treats_the_name_of_a_duplicate_like_a_node(until):
     worker = Worker()

@@ -23,6 +23,7 @@ def test_a_dependency_of_fastapi_is_warned_of(caplog):
     assert "FastAPI's Depends object itself as 'session'" in caplog.text
 
 
+@pytest.mark.sweep
 async def test_too_much_progress_is_named(client, caplog):
     worker = Worker(client, retries=0)
 

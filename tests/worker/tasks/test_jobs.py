@@ -31,6 +31,7 @@ def failing(worker, attempts, name, **options):
     return fail
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_each_task_has_its_retries_and_the_queue_suits_the_most_demanding(client, caplog):
     worker, attempts = Worker(client, backoff_seconds=0), Counter()
@@ -104,6 +105,7 @@ async def test_a_job_of_another_release_waits_for_it_and_reaches_no_middleware(c
     assert (set(seen[1:]), await dead_reasons(client)) == ({("new", 2), ("new", "a"), ("new", 0)}, [])
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_a_job_that_no_release_takes_fails_until_it_is_a_dead_letter(client, monkeypatch):
     monkeypatch.setattr(unfit_jobs, "WAIT_SECONDS", 0)

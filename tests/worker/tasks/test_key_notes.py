@@ -76,6 +76,7 @@ def values(*keys):
     return st.recursive(st.one_of(KEYS), containers, max_leaves=5)
 
 
+@pytest.mark.sweep
 @settings(max_examples=60, deadline=None)
 @given(values(*KEYS))
 def test_dicts_whose_keys_have_one_type_arrive_exactly_at_any_depth(value):
@@ -84,6 +85,7 @@ def test_dicts_whose_keys_have_one_type_arrive_exactly_at_any_depth(value):
         assert repr(recorder.messages[0].run(ECHO)) == repr(value)
 
 
+@pytest.mark.sweep
 @settings(max_examples=60, deadline=None)
 @given(values(ANY_KEY))
 def test_any_other_dict_arrives_exactly_or_its_keys_are_refused(value):
@@ -96,6 +98,7 @@ def test_any_other_dict_arrives_exactly_or_its_keys_are_refused(value):
             assert repr(recorder.messages[0].run(ECHO)) == repr(value)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("annotation", "value"),
     [
@@ -150,6 +153,7 @@ def test_a_refusal_names_the_dict_and_the_remedy(annotation, value, keys):
     assert f"the keys of {keys}" in str(refusal.value)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("value", "note"),
     [

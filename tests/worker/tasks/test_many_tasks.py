@@ -34,6 +34,7 @@ def lines_run_by(function):
     return len(lines)
 
 
+@pytest.mark.sweep
 def test_declaring_and_finding_a_task_does_not_depend_on_the_number_of_tasks():
     def costs(count):
         worker = Worker("http://127.0.0.1:1", task_queue="many")

@@ -97,6 +97,7 @@ def _fresh_warnings(monkeypatch):
     monkeypatch.setattr(guards, "_warned", set())
 
 
+@pytest.mark.sweep
 @settings(max_examples=20, deadline=None)
 @given(st.fixed_dictionaries({}, optional=dict.fromkeys(FULL, st.sampled_from(["free", "Ada"]))), st.booleans())
 def test_a_partial_update_arrives_with_exactly_the_fields_that_were_set(fields, is_in_list):
@@ -108,6 +109,7 @@ def test_a_partial_update_arrives_with_exactly_the_fields_that_were_set(fields, 
 CLASSES = st.sampled_from([Approved, Declined, Refunded])
 
 
+@pytest.mark.sweep
 @settings(max_examples=25, deadline=None)
 @given(returned=CLASSES, other=CLASSES, is_first=st.booleans())
 def test_a_step_that_declares_the_class_of_a_result_never_gets_another(returned, other, is_first):
@@ -166,6 +168,7 @@ def test_a_kept_result_has_all_fields():
         assert chain.give.using(then=chain.steps).enqueue().result() == FULL
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("reader", ["handler", "task of another worker", "namesake in another queue"])
 @with_memory_node
 async def test_a_reader_that_the_worker_does_not_know_gets_all_fields(client, reader):
@@ -181,6 +184,7 @@ async def test_a_reader_that_the_worker_does_not_know_gets_all_fields(client, re
     assert [message.body async for message in client.find("other")] == [FULL]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("value", "kind", "wanted"),
     [
@@ -260,6 +264,7 @@ def test_a_default_that_its_field_would_refuse_or_that_is_a_model_stays_unset():
     assert account.address.model_fields_set == set()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("value", "kind", "expected"),
     [
@@ -276,6 +281,7 @@ def test_bytes_reach_a_step_that_declares_bytes_or_takes_plain_json(value, kind,
     assert Chain(value, kind).run() == [expected]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("value", "kind"),
     [
@@ -348,6 +354,7 @@ class RecordWithBytesAndModel:
     address: Address | None = None
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("value", "kind"),
     [
@@ -367,6 +374,7 @@ def test_bytes_reach_a_step_whose_class_reads_them_as_they_were_written(value, k
     assert got.name == b"adam"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("value", "kind"),
     [
@@ -410,6 +418,7 @@ HOLDERS = {
 }
 
 
+@pytest.mark.sweep
 @settings(max_examples=150, deadline=None)
 @given(
     data=st.binary(max_size=12) | st.text("ad +/-_,", max_size=12).map(str.encode),
@@ -491,6 +500,7 @@ class Attachment:
     data: bytes
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("value", "returns", "kind", "expected"),
     [
@@ -509,6 +519,7 @@ def test_a_step_gets_bytes_from_untyped_base64_and_from_text_that_it_reads_on_pu
     assert Chain(value, kind, returns=returns).run() == [expected]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("value", "returns", "kind"),
     [

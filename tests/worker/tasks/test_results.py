@@ -120,6 +120,7 @@ UNSENDABLE = [
 ]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("annotation", "value"), UNSENDABLE, ids=range(len(UNSENDABLE)))
 @with_memory_node
 async def test_a_result_that_would_not_arrive_raises_and_its_job_is_not_repeated(client, annotation, value):
@@ -130,6 +131,7 @@ async def test_a_result_that_would_not_arrive_raises_and_its_job_is_not_repeated
     assert (listed.state, listed.result, bool(listed.reason)) == ("acked", None, True)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("annotation", "value"), UNSENDABLE, ids=range(len(UNSENDABLE)))
 def test_a_recorder_drops_the_same_results(annotation, value):
     worker = Worker()
@@ -138,6 +140,7 @@ def test_a_recorder_drops_the_same_results(annotation, value):
         give.enqueue().result()
 
 
+@pytest.mark.sweep
 @with_memory_node
 async def test_a_dropped_result_is_reported_although_leases_carry_the_other_acks(client):
     worker = Worker(client, concurrency=1)
@@ -147,6 +150,7 @@ async def test_a_dropped_result_is_reported_although_leases_carry_the_other_acks
     assert all(job.reason for job in await client.jobs(TASKS, [each.id for each in jobs]))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("annotation", "value"), [(..., None), (int | None, None), (None, object()), ("None", math.nan)]
 )
@@ -155,6 +159,7 @@ async def test_a_real_none_and_a_task_without_a_result_never_raise(client, annot
     assert await (await finished(client, annotation, value)).aresult() is None
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("annotation", "value", "received", "warning"),
     [
@@ -230,6 +235,7 @@ async def test_a_batch_gets_the_json_of_a_result_that_its_annotation_cannot_read
     assert (await batch.results(), "would arrive as Approved" in caplog.text) == ([{"order": 1}], True)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("value", "is_warned"),
     [
@@ -336,6 +342,7 @@ class Account(pydantic.BaseModel):
 COLLIDING = st.integers(0, 20).map(lambda number: number * 64)
 
 
+@pytest.mark.sweep
 @given(st.lists(COLLIDING), st.lists(st.frozensets(st.frozensets(COLLIDING)), max_size=2))
 def test_a_result_with_an_excluded_field_is_stored_whatever_its_sets_and_computed_fields(groups, teams):
     worker = Worker()

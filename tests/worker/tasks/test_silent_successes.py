@@ -58,6 +58,7 @@ def test_a_recorder_raises_a_returned_retry_later():
         pay.enqueue()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_bulk", [False, True])
 @pytest.mark.parametrize(
     ("returned", "outcomes"),
@@ -99,6 +100,7 @@ def test_a_returned_rejection_ends_a_chain_in_a_recorder():
     assert not shipped
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("error", [KeyError("broken"), SystemExit("broken")])
 @with_memory_node
 async def test_a_job_that_cannot_be_checked_is_logged_and_fails_alone_with_its_backoff(client, caplog, error):
@@ -176,6 +178,7 @@ READERS = {
 }
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_signal", [True, False])
 @pytest.mark.parametrize("reads", READERS)
 @with_memory_node

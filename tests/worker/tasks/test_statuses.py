@@ -67,6 +67,7 @@ async def act(client, export, choose):
     return []
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(6))
 def test_each_entry_of_a_list_equals_a_single_read(seed, monkeypatch):
     monkeypatch.setattr(bulk_job_status, "_RESULTS_BYTES", 1000)  # so that responses are cut off

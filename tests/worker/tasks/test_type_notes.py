@@ -87,6 +87,7 @@ VALUES = st.recursive(
 )
 
 
+@pytest.mark.sweep
 @settings(max_examples=100, deadline=None)
 @given(VALUES, VALUES)
 def test_any_mix_with_json_arrives_exactly(value, extra):
@@ -177,6 +178,7 @@ def test_a_copied_body_keeps_its_types_and_is_refused_as_keywords():
         ECHO.message(**NOTED)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "body",
     [

@@ -89,6 +89,7 @@ MIGRATIONS = {
 }
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("kind", "body"), MIGRATIONS.values(), ids=MIGRATIONS)
 def test_a_validator_may_consume_a_key_but_hides_no_new_field(kind, body):
     assert run(kind, body).user == 7
@@ -194,6 +195,7 @@ WAYS = {
 }
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("rename", [by_loop, by_lookup])
 @pytest.mark.parametrize(("declare", "pack", "unpack"), WAYS.values(), ids=WAYS)
 @pytest.mark.parametrize("user", [7, 0], ids=["value", "default"])
@@ -209,6 +211,7 @@ class Transfer(pydantic.BaseModel):
     plain: list[Request]
 
 
+@pytest.mark.sweep
 @given(*[st.lists(st.dictionaries(st.sampled_from(["uid", "seen_ns", "new"]), st.integers(0, 1)), max_size=3)] * 2)
 @settings(max_examples=30)
 def test_a_job_waits_exactly_if_one_of_its_keys_is_dropped(renamed, plain):

@@ -20,6 +20,8 @@ from tests.worker.helpers import at_work
 from tests.worker.memory_worker import with_memory_node
 from tests.worker.tasks.generated_releases import generate
 
+pytestmark = pytest.mark.sweep
+
 QUEUE = "raftq.tasks"
 QUICK_SEEDS = 12
 SEEDS = [

@@ -95,6 +95,7 @@ def received(annotation, value):
         return recorder.messages[0].run(task)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("annotation", "value"),
     [
@@ -138,6 +139,7 @@ def test_a_datetime_keeps_its_offset_in_the_repeated_hour():
     assert received(datetime, sent).isoformat() == "2026-10-25T02:30:00+01:00"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("annotation", "value", "text"),
     [

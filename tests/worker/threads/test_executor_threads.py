@@ -22,6 +22,7 @@ class NoExecutor(ThreadPoolExecutor):
         raise AssertionError("jobs may occupy all threads of the default executor")
 
 
+@pytest.mark.sweep
 async def test_a_worker_needs_no_thread_of_the_default_executor(node: Node, client: AsyncClient) -> None:
     asyncio.get_running_loop().set_default_executor(NoExecutor())
     worker = Worker(node.url.replace("127.0.0.1", "localhost"))

@@ -84,6 +84,7 @@ def writer():
     writer.may_end.set()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("way", ["in_thread", "to_thread", "in_executor", "bulk", "bulk_to_thread"])
 async def test_a_timed_out_thread_writes_before_its_retry_and_the_next_job_of_its_group(client, writer, way):
     await client.define_queue(QUEUE, {"strict_order": True})
@@ -100,6 +101,7 @@ async def test_a_timed_out_thread_writes_before_its_retry_and_the_next_job_of_it
     assert [each for each in writer.written if each[0] != 2][:2] == [(0, 0), (0, 1)]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("way", ["in_thread", "to_thread", "bulk"])
 @pytest.mark.parametrize(
     ("limits", "group"),
@@ -115,6 +117,7 @@ async def test_without_a_lock_the_retry_runs_beside_the_thread(client, writer, w
     assert writer.written[0] != (0, 0)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_async", [False, True])
 async def test_a_lock_does_not_wait_for_the_thread_of_a_job_that_has_timed_out_with_it(client, writer, is_async):
     async def hang_in_loop(delivery: Delivery) -> None:
@@ -136,6 +139,7 @@ async def test_a_lock_does_not_wait_for_the_thread_of_a_job_that_has_timed_out_w
     assert set(writer.numbers()) == {1}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("has_middleware", [False, True])
 async def test_the_lock_lasts_until_flasks_teardown_has_ended(client, writer, has_middleware, monkeypatch, caplog):
     monkeypatch.setattr(supervisor, "CLEAN_UP_SECONDS", 0.01)
@@ -212,6 +216,7 @@ class Stubborn:
         return [start for each, _, start, _ in self.runs if each == number]
 
 
+@pytest.mark.sweep
 @each_kind
 @with_memory_node
 async def test_a_lock_ends_after_ten_minutes_and_the_job_is_retried(client, is_bulk, caplog):
@@ -251,6 +256,7 @@ async def test_a_lease_counts_as_a_lock_if_the_settings_have_never_been_read(cli
     assert program.starts(0)[1] == pytest.approx(60, abs=1)
 
 
+@pytest.mark.sweep
 @each_kind
 @pytest.mark.parametrize("cancelled_at", [8, 12, 30])
 @with_memory_node
@@ -314,6 +320,7 @@ async def test_a_stopping_worker_fails_the_job_at_once(client, is_bulk):
     await asyncio.sleep(100)
 
 
+@pytest.mark.sweep
 @each_kind
 @pytest.mark.parametrize(("limits", "count"), [(GROUP_LOCK, 2), ({"max_leased": 1}, 1)])
 @with_memory_node
@@ -372,6 +379,7 @@ async def stop_beside_another_job(client, program, *, stop_at, job_ends_at, clea
     return leased_at, messages[0].failures
 
 
+@pytest.mark.sweep
 @each_kind
 @pytest.mark.parametrize(
     ("stop_at", "thread_ends_at", "job_ends_at", "expected"),
@@ -387,6 +395,7 @@ async def test_a_stopping_worker_keeps_a_lock_while_it_waits_for_other_jobs(
     assert (leased_at, failures) == (pytest.approx(expected, abs=1), 1)
 
 
+@pytest.mark.sweep
 @each_kind
 @pytest.mark.parametrize("grace_seconds", [0, 8])
 @with_memory_node
@@ -396,6 +405,7 @@ async def test_after_the_grace_period_a_lock_lasts_until_the_other_jobs_have_cle
     assert leased_at == pytest.approx(30 + grace_seconds + 3, abs=1)
 
 
+@pytest.mark.sweep
 @each_kind
 @pytest.mark.parametrize("grace_seconds", [0, 20])
 @with_memory_node
@@ -432,6 +442,7 @@ async def test_the_lock_of_a_lone_attempt_does_not_delay_the_stop(client, is_bul
     await asyncio.sleep(100)
 
 
+@pytest.mark.sweep
 @each_kind
 @with_memory_node
 async def test_many_locks_leave_the_slot_to_other_groups(client, is_bulk, monkeypatch):
@@ -454,6 +465,7 @@ async def test_a_list_that_keeps_a_lock_is_not_split_and_its_other_messages_are_
     assert [program.starts(number)[1] for number in (0, 1)] == pytest.approx([60, ABANDONED_AT], abs=1)
 
 
+@pytest.mark.sweep
 @each_kind
 @with_memory_node
 async def test_a_lone_attempt_that_keeps_its_lock_does_not_stop_the_worker(client, is_bulk):
@@ -481,6 +493,7 @@ async def test_a_suspect_does_not_wait_for_a_lock(client):
     assert program.starts(1)[0] < ABANDONED_AT + 5
 
 
+@pytest.mark.sweep
 @settings(max_examples=12)
 @given(
     jobs=st.lists(st.tuples(st.sampled_from("ab"), st.sampled_from([0, 9, 12, 20, 45])), min_size=2, max_size=5),

@@ -5,6 +5,7 @@ import threading
 import weakref
 from contextlib import closing
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -24,6 +25,7 @@ async def all_at_once(threads, count):
     return await asyncio.gather(*(threads.call(meet) for _ in range(count)))
 
 
+@pytest.mark.sweep
 @given(st.lists(st.tuples(st.integers(0, 6), st.integers(1, 6)), min_size=1, max_size=5))
 @settings(max_examples=30)
 def test_no_call_waits_for_another_whatever_short_calls_run_beside_it(waves):

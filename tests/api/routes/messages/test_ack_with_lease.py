@@ -53,6 +53,7 @@ def refuse_once(client: Client, kind: type, error: Exception, *, applies=False) 
     replica.propose = failing
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("settings", [{}, {"max_leased": 1}, {"partitions": 2}, {"partitions": 2, "max_leased": 1}])
 async def test_one_request_acks_a_job_and_leases_the_next_and_can_be_repeated(client: Client, settings) -> None:
     await client("PUT", "/v1/queues/jobs", settings)

@@ -49,6 +49,7 @@ async def parts(client: Client) -> int:
     return int((await client("GET", BATCH, headers=bearer(client, *ALL))).json["parts"])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("route", ROUTES)
 @pytest.mark.parametrize("grant", ["produce:pay", "consume:sums"])
 async def test_only_producers_and_workers_of_a_batch_add_parts(serve: Serve, route: str, grant: str) -> None:

@@ -36,6 +36,7 @@ async def test_large_messages_are_deleted_in_several_commands(client: Client, mo
     assert await manage(client, "delete", ids) == ["gone"] * 4 + ["done"]
 
 
+@pytest.mark.sweep
 async def test_many_messages_are_deleted_in_several_commands(client: Client) -> None:
     ids = await client.enqueue(*["x"] * 450)
     index = client.replica.status().applied_index
@@ -108,6 +109,7 @@ async def test_dead_letters_are_found_by_their_reason(client: Client) -> None:
     assert await search(client, "dead", text="No such") == ["a"]
 
 
+@pytest.mark.sweep
 async def test_a_search_in_many_messages_goes_on_with_the_cursor(client: Client) -> None:
     for _ in range(6):
         await client.enqueue(*["hay"] * 1000)

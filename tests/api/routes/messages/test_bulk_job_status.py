@@ -77,6 +77,7 @@ async def test_partitions_are_parts_of_their_queue(client: Client) -> None:
     assert [job["state"] for job in await jobs(client, *ids, queue="/v1/queues/parts")] == ["ready"] * 9
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("query", ["", "?ids=", "?ids=x", f"?ids={'1-0-1,' * 1000}1-0-1", "?ids=1-0-1&wait=99"])
 async def test_invalid_requests_are_refused(client: Client, query: str) -> None:
     assert (await client("GET", f"{JOBS}/jobs{query}")).status == 422

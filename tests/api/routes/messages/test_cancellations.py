@@ -159,6 +159,7 @@ def random_steps(rng, depth, *, is_spared=False):
     return steps
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(20))
 async def test_after_the_cancellation_of_any_chain_only_error_callbacks_and_their_successors_start(client, seed):
     rng = random.Random(seed)

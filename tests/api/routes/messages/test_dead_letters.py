@@ -172,6 +172,7 @@ async def test_a_queue_that_becomes_a_dead_letter_queue_keeps_its_settings(clien
     assert (await client("GET", "/v1/queues/dead")).json["retention_seconds"] == 60
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("verb", ["reject", "nack"])
 @pytest.mark.parametrize(("large_bytes", "status", "dead"), [(400, 200, 4), (600, 413, 0)])
 async def test_too_many_bytes_in_one_partition_refuse_the_whole_request(

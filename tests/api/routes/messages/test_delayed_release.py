@@ -7,6 +7,7 @@ from tests.api.conftest import Client
 from tests.api.routes.messages.nack_reasons_helpers import JOBS, each_way, nack
 
 
+@pytest.mark.sweep
 @each_way
 async def test_a_released_message_comes_again_after_the_delay_without_a_failure(client: Client, way: str) -> None:
     await client.enqueue("a")

@@ -140,6 +140,7 @@ async def test_a_retry_with_the_request_id_gets_the_first_answer(client: Client)
     assert client.replica.applied[0].request.keep_ms == 60_000
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("data", "status", "field"),
     [
@@ -203,6 +204,7 @@ async def test_msgpack_without_a_json_form_is_refused(client: Client, value: Any
     assert (await send_msgpack(client, value)).status == 422
 
 
+@pytest.mark.sweep
 async def test_malformed_msgpack_is_400(client: Client) -> None:
     deep = b"\x81\xa4body" + b"\x91" * 100_000 + b"\x01"
     for data in (b"\x81", b"\xc1", b"\x81\xa4body\xa2\xff\xff" + b"\x01", deep):
@@ -251,6 +253,7 @@ async def test_peek_pages_through_each_state(client: Client) -> None:
     assert [m["body"] for m in as_msgpack.msgpack["messages"]] == [1, 2, 3, 4]
 
 
+@pytest.mark.sweep
 async def test_a_page_has_a_maximum_size(client: Client) -> None:
     for _ in range(60):
         await client.enqueue("x" * 500_000)

@@ -76,6 +76,7 @@ async def test_a_ttl_that_passes_during_a_lease_is_in_the_past_and_a_dead_letter
     assert lifetimes(await peek(client, queue="dead")) == [None]
 
 
+@pytest.mark.sweep
 async def test_python_gets_the_time_from_peeks_streams_and_deliveries(client: Client) -> None:
     async with AsyncClient(client.node.url) as python:
         queue = python.queue("jobs")

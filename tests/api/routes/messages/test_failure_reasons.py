@@ -73,6 +73,7 @@ def test_words_distinguish_reasons(texts: tuple[str, str]) -> None:
     assert normalize(texts[0]) != normalize(texts[1])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "text",
     [
@@ -319,6 +320,7 @@ async def test_the_origins_of_a_small_queue_are_exact_after_each_change(
     assert (await client("GET", "/v1/queues/dead/origins")).json == expected
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("limit", [1, 7, 100])
 @pytest.mark.parametrize("state", ["any", "ready"])
 async def test_the_newest_messages_are_the_same_list_in_reverse(client: Client, state: str, limit: int) -> None:

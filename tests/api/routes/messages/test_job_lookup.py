@@ -31,6 +31,7 @@ async def holder(client: Client, **query: str) -> str | None:
     return None if job is None else str(job["id"])
 
 
+@pytest.mark.sweep
 @each_key
 @pytest.mark.parametrize("end", ["ack", "reject"])
 async def test_a_job_is_found_until_it_finishes(client: Client, key: dict[str, str], end: str) -> None:
@@ -46,6 +47,7 @@ async def test_a_job_is_found_until_it_finishes(client: Client, key: dict[str, s
     assert await holder(client, **key) is None
 
 
+@pytest.mark.sweep
 @each_key
 @pytest.mark.parametrize("group", "abc")
 async def test_every_partition_is_searched_beginning_with_that_of_the_key(client: Client, key: Any, group: str) -> None:

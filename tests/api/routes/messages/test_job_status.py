@@ -57,6 +57,7 @@ async def test_an_acked_message_has_its_result(client: Client, way: str) -> None
     assert found[0].keys() == {"id", "state", "result", "ended_at_ms", "deliveries", "failures", "enqueued_at_ms"}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("end", ["ack", "reject", "reject and ack the dead letter"])
 @pytest.mark.parametrize("runs", [[1], [3], [13], [2, 1], [12, 3], [3, 12], [12, 12, 12]])
 async def test_a_finished_job_has_the_counts_and_enqueue_time_of_its_last_lease(

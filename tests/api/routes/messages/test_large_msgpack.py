@@ -27,6 +27,7 @@ def test_steps_of_any_size_convert_a_value_like_one(value: Any, step: int) -> No
     assert converted(value, step) == msgspec.json.encode(value)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("count", [15, 16, 65_535, 65_536])
 def test_arrays_and_maps_of_all_sizes_are_entered(count: int) -> None:
     for value in (list(range(count)), {str(at): at for at in range(count)}):

@@ -19,6 +19,7 @@ MESSAGES = "/v1/queues/jobs/messages"
 LARGE = {"body": incompressible(LARGE_BYTES)}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("form", [msgspec.json, msgspec.msgpack])
 async def test_attributes_with_too_many_bytes_are_refused_undecoded(
     client: Client, form: Any, monkeypatch: pytest.MonkeyPatch

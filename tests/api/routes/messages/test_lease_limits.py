@@ -21,6 +21,7 @@ async def test_the_setting_may_be_null_but_not_zero(client: Client) -> None:
     assert (await client("PUT", "/v1/queues/jobs", {"max_leased": 0})).json["field"] == "max_leased"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("partitions", [None, 3])
 @pytest.mark.parametrize("accept", ["json", "msgpack"])
 async def test_a_lease_reports_the_limit(client: Client, accept: str, partitions: int | None) -> None:

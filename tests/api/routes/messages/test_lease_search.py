@@ -35,6 +35,7 @@ async def listed(client: Client, ids: list[str], route: str = "ids") -> list[dic
     return found
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("leases_per_step", [1, 7, 500])
 async def test_a_list_shows_the_leases_that_single_reads_show(
     client: Client, ids: list[str], monkeypatch: pytest.MonkeyPatch, leases_per_step: int
@@ -51,6 +52,7 @@ async def test_a_list_shows_the_leases_that_single_reads_show(
         assert [job.get(name) for name in _LEASE_FIELDS] == [expected.get(name) for name in _LEASE_FIELDS]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("route", ["ids", "external"])
 @pytest.mark.parametrize("leases_per_step", [2, 500])
 async def test_a_list_reads_each_lease_at_most_twice(

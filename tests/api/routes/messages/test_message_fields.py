@@ -75,6 +75,7 @@ def check(messages: list[dict[str, Any]], count: int, name: str) -> None:
         assert value == SHOWN[name], message
 
 
+@pytest.mark.sweep
 @each_field
 async def test_every_response_shows_the_field(client: Client, name: str) -> None:
     """Only this field is given next to the body, because messages with only a body take a fast path."""

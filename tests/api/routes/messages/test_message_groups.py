@@ -77,6 +77,7 @@ async def test_groups_are_listed_with_the_worker_that_holds_the_first_message(cl
     assert blocked["deadline_ms"] == first["deadline_ms"]
 
 
+@pytest.mark.sweep
 async def test_blocked_groups_come_first_on_pages_of_any_size(client: Client) -> None:
     await limited(client, 1)
     messages = [{"body": 1, "group": f"{at:03}"} for at in range(60)] + [{"body": 2, "group": "059"}]
@@ -159,6 +160,7 @@ async def test_keys_of_a_queue_without_a_limit_cannot_be_asked_for(client: Clien
     assert "max_leased_per_group" in reply.json["detail"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("path", "given", "field"),
     [

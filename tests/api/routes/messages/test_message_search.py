@@ -76,6 +76,7 @@ async def test_a_dead_letter_is_found_by_the_id_that_it_had(client: Client) -> N
     assert bodies(await search(client, message_id)) == [("letters", "a")]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("limit", [1, 2, 500])
 async def test_large_queues_are_searched_after_the_others(
     client: Client, monkeypatch: pytest.MonkeyPatch, limit: int
@@ -90,6 +91,7 @@ async def test_large_queues_are_searched_after_the_others(
     assert found.index(("small", "for 4711")) < found.index(("a-large", "80 of 4711"))
 
 
+@pytest.mark.sweep
 async def test_a_page_ends_after_some_records_and_loses_nothing(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -24,6 +24,7 @@ async def test_the_message_shows_the_reason_of_its_nack(client: Client, way: str
     assert (await client("GET", f"{JOBS}/messages/{first}")).json["nack_reason"] == REASON
 
 
+@pytest.mark.sweep
 @each_way
 @pytest.mark.parametrize("reason", ["x" * 1025, "é" * 513, 5])
 async def test_an_invalid_reason_is_refused(client: Client, way: str, reason: Any) -> None:

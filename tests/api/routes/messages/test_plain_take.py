@@ -127,6 +127,7 @@ async def test_a_refused_ack_releases_the_message(client: Client) -> None:
     await until(lambda: client.replica.stale().ready("default/jobs"))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(3))
 async def test_each_message_arrives_once_whatever_happens_to_the_commands(client: Client, seed: int) -> None:
     await client.enqueue(*range(30))

@@ -65,6 +65,7 @@ async def ack_by(client: Client, way: str, receipt: str) -> bool:
 ACK_WAYS = ["json", "result", "stream", "curl", "transaction"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_damaged", [False, True])
 @pytest.mark.parametrize(
     ("lease", "ack"), list(zip(["json", "msgpack", "push", "curl", "retry"], ACK_WAYS, strict=True))
@@ -94,6 +95,7 @@ async def test_receipts_from_before_the_upgrade_stay_valid_next_to_checked_ones(
     assert reply.json["results"] == [{"receipt": receipt, "status": "done"} for receipt in receipts]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("way", ["json", "stream", "transaction"])
 async def test_a_follower_that_has_not_applied_the_upgrade_accepts_a_check(
     client: Client, serve: Serve, way: str

@@ -31,6 +31,7 @@ async def settle(client: Client, action: str, queue: str = JOBS, **fields: Any) 
     return str(leased["id"])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("partitions", [None, 3])
 async def test_only_the_chosen_messages_of_an_enqueue_move(client: Client, partitions: int | None) -> None:
     await client("PUT", JOBS, {"partitions": partitions})

@@ -23,6 +23,7 @@ async def test_a_take_waits_for_the_first_message_of_a_new_queue(client: Client)
     assert (await taken).data == b"hello"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("settings", "groups"),
     [

@@ -21,6 +21,7 @@ from tests.api.sqs.sns.helpers import subscribed
 from tests.cluster.client import ask
 
 
+@pytest.mark.sweep
 def test_every_subscribed_queue_gets_the_message(served: Served, sqs: Any, sns: Any, topic: str) -> None:
     raw, _ = subscribed(sqs, sns, topic, "raw", RawMessageDelivery="true")
     wrapped, _ = subscribed(sqs, sns, topic, "wrapped")
@@ -61,6 +62,7 @@ def test_a_filter_policy_selects_messages(sqs: Any, sns: Any, topic: str) -> Non
     assert bodies(receive(sqs, queue)) == ["b"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("condition", "taken"),
     [
@@ -89,6 +91,7 @@ def test_an_old_entry_with_a_later_condition_stays_refused(served: Served, condi
     assert isinstance(served.apply(DefineTopic("default/news"), subscribe), Refused)
 
 
+@pytest.mark.sweep
 def test_subscribing_again_changes_nothing(sqs: Any, sns: Any, topic: str) -> None:
     given = {"RawMessageDelivery": "true", "FilterPolicy": '{"kind":["a"]}', "RedrivePolicy": "{}"}
     _, arn = subscribed(sqs, sns, topic, "jobs", **given)
@@ -101,6 +104,7 @@ def test_subscribing_again_changes_nothing(sqs: Any, sns: Any, topic: str) -> No
         assert refused(sns.subscribe, **wanted) == "InvalidParameter"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("raw", ["true", "false"])
 def test_a_notification_keeps_the_form_of_its_publish(served: Served, sqs: Any, sns: Any, topic: str, raw: str) -> None:
     """It does not matter what happens to the subscription or where the message moves."""
@@ -174,6 +178,7 @@ def test_a_topic_keeps_the_attributes_that_sns_has(sns: Any) -> None:
     assert refused(sns.create_topic, Name="news", Attributes={"FifoThroughputScope": "Topic"}) == "InvalidParameter"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("scope", "expected"), [("Topic", ["a"]), ("MessageGroup", ["a", "b"])])
 def test_ids_count_for_the_topic_or_for_their_group(sqs: Any, sns: Any, scope: str, expected: list[str]) -> None:
     given = {"FifoTopic": "true", "FifoThroughputScope": scope, "ContentBasedDeduplication": "false"}
@@ -217,6 +222,7 @@ def test_a_new_fifo_topic_refuses_a_message_without_a_dedup_id(sqs: Any, sns: An
     assert bodies(receive(sqs, queue)) == ["paid", "paid"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("metadata", [{}, {"FifoTopic": "true"}, {"ContentBasedDeduplication": "true"}])
 def test_an_existing_fifo_topic_still_deduplicates_by_content(
     served: Served, sqs: Any, sns: Any, metadata: dict[str, str | None]
@@ -320,6 +326,7 @@ def test_a_group_id_that_cannot_be_stored_is_refused(sns: Any, topic: str) -> No
     assert refused(sns.publish, TopicArn=topic, Message="a", MessageGroupId="é" * 128) == "InvalidParameter"
 
 
+@pytest.mark.sweep
 def test_fifo_topics_do_not_share_dedup_ids_in_a_standard_queue(served: Served) -> None:
     sqs, sns = served.client(), served.client("sns")
     for name in ("paid", "sent", "paid"):
@@ -344,6 +351,7 @@ def test_half_an_emoji_does_not_hide_a_message_from_filters(served: Served) -> N
 PUBLISHES = [("paid", "a"), ("sent", "b"), ("paid", "c"), ("billed", "a"), ("billed", "d")]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("scope", "groups"), [("Topic", "ab"), ("MessageGroup", "abcd")])
 def test_a_topic_and_its_queue_each_deduplicate_in_their_own_scope(served: Served, scope: str, groups: str) -> None:
     sqs = served.client()
@@ -359,6 +367,7 @@ def test_a_topic_and_its_queue_each_deduplicate_in_their_own_scope(served: Serve
     assert sorted(bodies(receive(sqs, queue))) == list(groups)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("scopes", [("queue", "messageGroup"), ("messageGroup", "queue")])
 def test_a_topic_deduplicates_across_a_change_of_the_scope_of_its_queue(sqs, sns, scopes) -> None:
     queue = sqs.create_queue(QueueName="audit.fifo", Attributes={"FifoQueue": "true"})["QueueUrl"]

@@ -23,6 +23,7 @@ def attribute(kind: str, text: str) -> dict[str, Any]:
     return {"a": {"DataType": kind, "StringValue": text}}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("kind", "text", "policy"),
     [
@@ -71,6 +72,7 @@ def test_a_policy_lists_up_to_150_values(sqs: Any, sns: Any, topic: str) -> None
 BODY = {"order": {"items": [{"kind": "book", "price": 7}, {"kind": "pen", "price": 1}]}, "state": None}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("policy", "is_taken"),
     [
@@ -92,6 +94,7 @@ def test_a_filter_selects_by_the_body(sqs: Any, sns: Any, topic: str, policy: An
     assert sns.get_subscription_attributes(SubscriptionArn=arn)["Attributes"].items() >= given.items()
 
 
+@pytest.mark.sweep
 def test_a_policy_that_no_filter_can_hold_is_refused(sqs: Any, sns: Any, topic: str) -> None:
     cases: list[tuple[str, Any, str]] = [
         ("MessageAttributes", {"a": {"b": ["c"]}}, "does not support nested"),
@@ -114,6 +117,7 @@ def test_a_policy_that_no_filter_can_hold_is_refused(sqs: Any, sns: Any, topic: 
     assert sns.list_subscriptions()["Subscriptions"] == []
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("raw", ["true", "false"])
 def test_the_dead_letter_queue_gets_messages_while_the_queue_is_missing(
     sqs: Any,
@@ -174,6 +178,7 @@ def test_an_envelope_has_the_fields_of_sns(served: Served, sqs: Any, sns: Any, t
     assert sns.list_subscriptions_by_topic(TopicArn=topic)["Subscriptions"] == []
 
 
+@pytest.mark.sweep
 @pytest.mark.machine_version(SubscribeDurable.since - 1)
 def test_an_upgrade_keeps_subscriptions(served: Served) -> None:
     """A program that subscribes at each start goes on, and attributes that were forgotten have an effect."""
@@ -218,6 +223,7 @@ def test_a_filter_of_another_client_is_shown_as_a_policy(served: Served, sqs: An
     assert (found["FilterPolicyScope"], found["FilterPolicy"]) == ("MessageBody", '{"a":[{"anything-but":["c"]}]}')
 
 
+@pytest.mark.sweep
 def test_the_example_of_the_page_works(served: Served, capsys: pytest.CaptureFixture[str]) -> None:
     [block] = blocks.of(blocks.ROOT / "docs/integrations/sns.md")
     exec(block.text.replace("http://127.0.0.1:7701", served.url), {})  # noqa: S102 - the program of the page

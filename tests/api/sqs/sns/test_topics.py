@@ -16,6 +16,7 @@ def tags(sns: Any, topic: str) -> dict[str, str]:
     return {one["Key"]: one["Value"] for one in sns.list_tags_for_resource(ResourceArn=topic)["Tags"]}
 
 
+@pytest.mark.sweep
 def test_a_topic_keeps_its_tags(sns: Any, topic: str) -> None:
     assert tags(sns, topic) == {"a": "b"}
     sns.tag_resource(ResourceArn=topic, Tags=[{"Key": "a", "Value": "c"}, {"Key": "d", "Value": "e"}])
@@ -72,6 +73,7 @@ def test_a_long_name_is_refused_where_it_does_not_fit(served: Served, sqs: Any, 
     assert refused(sns.subscribe, TopicArn=far, Protocol="sqs", Endpoint="arn:aws:sqs:eu-west-1:x:y") == "NotFound"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("protocol", ["http", "https", "email", "email-json", "sms", "application", "lambda"])
 def test_other_protocols_are_refused_by_name(sns: Any, topic: str, protocol: str) -> None:
     with pytest.raises(

@@ -30,6 +30,7 @@ def parsed(*parts):
     return parser
 
 
+@pytest.mark.sweep
 @given(st.lists(st.sampled_from(DELIMITED), min_size=1, max_size=3), st.data())
 def test_responses_are_the_same_wherever_they_are_split(responses, data):
     stream = b"".join(responses)

@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 #: No timer wakes this loop, so only the end of the lookup can.
 LOOKUP = """
 import gevent.monkey
@@ -15,5 +17,6 @@ print(*asyncio.run(addresses_of("node", 7701)))
 """
 
 
+@pytest.mark.sweep
 def test_under_gevent_a_finished_lookup_wakes_the_event_loop():
     assert subprocess.check_output([sys.executable, "-c", LOOKUP], text=True, timeout=120) == "found\n"

@@ -80,6 +80,7 @@ async def test_an_answer_that_is_not_http(transport: AiohttpTransport) -> None:
         await exchange_with(transport, handle)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("dies", [False, True], ids=["breaks the connection", "dies"])
 @pytest.mark.parametrize("body", [None, b"body"])
 @pytest.mark.parametrize("method", ["POST", "PUT", "PATCH", "DELETE"])

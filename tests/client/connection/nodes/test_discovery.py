@@ -1,5 +1,6 @@
 from collections import Counter
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -147,6 +148,7 @@ async def test_a_node_that_has_just_started_does_not_make_the_client_forget_the_
     assert discovery.choose() == C
 
 
+@pytest.mark.sweep
 @given(st.lists(st.tuples(st.booleans(), st.sets(st.integers(0, 500), min_size=1, max_size=9)), max_size=40))
 def test_only_a_response_that_names_a_leader_removes_nodes(responses) -> None:
     discovery = Discovery([A], Views())

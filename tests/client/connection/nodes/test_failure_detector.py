@@ -36,6 +36,7 @@ LIMITS = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.sweep
 @LIMITS
 @pytest.mark.parametrize("fault", [Nodes.freeze, Nodes.isolate, Nodes.hang_disk])
 @virtual
@@ -45,6 +46,7 @@ async def test_a_client_with_any_timeout_leaves_a_replaced_leader(nodes, fault, 
     assert await seconds_until_enqueued(client, cancel_after) < 2.5
 
 
+@pytest.mark.sweep
 @LIMITS
 @pytest.mark.parametrize("token", [None, f"rq_{'0' * 12}_{'a' * 43}"], ids=["redirects", "token"])
 @pytest.mark.parametrize("route", [math.inf, NotSent("refused"), Lost("reset"), Response(502, {}, b"Bad Gateway")])
@@ -65,6 +67,7 @@ async def test_followers_forward_while_the_route_to_the_leader_is_broken(nodes, 
     assert [url for url, _ in nodes.writes[-2:]] == [A, A]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("fault", [Nodes.freeze, Nodes.isolate, Nodes.hang_disk])
 @pytest.mark.parametrize("after", [0.1, 0.9, 3.01, 3.1, 3.6])
 @virtual

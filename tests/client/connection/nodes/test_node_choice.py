@@ -3,6 +3,7 @@
 import math
 from copy import deepcopy
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -42,6 +43,7 @@ def is_healthy(record):
     return not record.is_unreachable and record.failed_at != JUST_NOW
 
 
+@pytest.mark.sweep
 @given(tables, turns, st.booleans())
 def test_a_choice_is_a_known_url_and_changes_nothing(table, turn, spread):
     before = deepcopy(table)
@@ -50,6 +52,7 @@ def test_a_choice_is_a_known_url_and_changes_nothing(table, turn, spread):
     assert table == before
 
 
+@pytest.mark.sweep
 @given(tables, urls, turns)
 def test_a_request_goes_straight_to_the_leader(table, leader, turn):
     table.leader = leader
@@ -57,6 +60,7 @@ def test_a_request_goes_straight_to_the_leader(table, leader, turn):
     assert not needs_forwarding(table)
 
 
+@pytest.mark.sweep
 @given(tables, turns, st.booleans())
 def test_without_a_leader_a_healthy_node_is_chosen_if_there_is_one(table, turn, spread):
     table.leader = None
@@ -73,6 +77,7 @@ def test_the_round_robin_reaches_every_healthy_node(table, turn):
     assert chosen >= {url for url in table.urls() if is_healthy(table.records[url])}
 
 
+@pytest.mark.sweep
 @given(tables, turns, st.booleans())
 def test_a_bypassed_leader_gets_no_request_while_another_node_works(table, turn, spread):
     leader, follower = table.members = URLS[:2]

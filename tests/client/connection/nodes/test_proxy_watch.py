@@ -109,6 +109,7 @@ KINDS = pytest.mark.parametrize("kind", ["nginx", "health checks"])
 FROZEN = pytest.mark.parametrize("frozen", NODES)
 
 
+@pytest.mark.sweep
 @KINDS
 @FROZEN
 @pytest.mark.parametrize("advertises_proxy", [True, False])
@@ -127,6 +128,7 @@ def test_a_producer_pauses_for_less_than_5_seconds(kind, frozen, advertises_prox
     run(main())
 
 
+@pytest.mark.sweep
 @KINDS
 @FROZEN
 @pytest.mark.parametrize("offset", range(3))

@@ -28,6 +28,7 @@ class SlowNode:
         return await self.requests[-1]
 
 
+@pytest.mark.sweep
 @virtual
 async def test_watches_that_fail_together_look_for_the_leader_together() -> None:
     failures = iter([NotSent("refused")] * 50)

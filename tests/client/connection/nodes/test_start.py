@@ -23,6 +23,7 @@ def nodes(monkeypatch):
     return Nodes()
 
 
+@pytest.mark.sweep
 @ORDERS
 @pytest.mark.parametrize("silent", [A, B], ids=["leader", "follower"])
 @pytest.mark.parametrize("timeout", [30, 1, 0])
@@ -38,6 +39,7 @@ async def test_a_silent_seed_delays_no_first_write_and_gets_none(nodes, seeds, s
     assert (url != silent, now() - began < 0.5) == (True, True)
 
 
+@pytest.mark.sweep
 @ORDERS
 @virtual
 async def test_a_start_costs_one_round_of_reads_and_finds_the_leader(nodes, seeds):
@@ -79,6 +81,7 @@ async def test_a_leader_that_was_slow_at_the_start_gets_the_later_requests(nodes
     assert (nodes.writes[0][0] != A, nodes.writes[-1][0]) == (True, A)
 
 
+@pytest.mark.sweep
 @ORDERS
 @pytest.mark.parametrize("view", ["no leader", "refused"])
 @virtual

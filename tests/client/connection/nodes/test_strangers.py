@@ -40,6 +40,7 @@ class Clusters(Nodes):
         return response._replace(headers={**response.headers, **identity})
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("timeout_seconds", [1, 30])
 @pytest.mark.parametrize("lost_route", [NotSent("cannot reach it"), math.inf], ids=["refusing", "silent"])
 @virtual

@@ -98,6 +98,7 @@ def test_a_failed_batch_can_be_cancelled_and_its_name_is_free_again_later(driver
     assert driver.machine.view().batch_cancelled_by(NAME) is None
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("limit", [1, 2, 100])
 @pytest.mark.parametrize("list_bytes", [1, queues_with_parts.RECORD_BYTES_MAX])
 def test_the_scan_finds_each_part_that_is_not_cancelled_once(

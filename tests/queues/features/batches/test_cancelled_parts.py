@@ -43,6 +43,7 @@ def lead(driver, steps=30):
     return [count for count in counts if count]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("settle", [False, True])
 def test_a_lease_contains_no_part_of_a_cancelled_batch(driver, settle, restarts):
@@ -133,6 +134,7 @@ def test_the_leader_cancels_a_part_that_has_moved_behind_its_scan(driver, monkey
     assert (driver.info(NEXT).ready, lead(driver), state(driver).state) == (1, [1], "done")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("owner", "before", "after"), [(OWNER, [1], [2]), (f"batch {NAME}", [], [3])])
 def test_quarantined_parts_wait(driver, owner, before, after):
     enqueue(driver, b"1", b"2")

@@ -91,6 +91,7 @@ def test_in_an_older_version_the_chain_continues(driver):
     assert [step.is_callback for step in driver.machine.view().sent_by(position).steps] == [None]
 
 
+@pytest.mark.sweep
 @given(st.binary())
 def test_a_result_and_a_failure_share_one_field(result):
     failure = b',"batch_failure":"jobs 1-0-1 cancelled"'

@@ -122,6 +122,7 @@ def follow_ups(shape):
     return found
 
 
+@pytest.mark.sweep
 @given(
     steps=st.lists(st.tuples(CHAINS, st.sampled_from([None, NAME]), st.booleans()), min_size=1, max_size=4),
     cancels_batch=st.booleans(),

@@ -93,6 +93,7 @@ def test_a_failed_batch_that_still_takes_parts_refuses_a_rerun_of_its_producer(d
     assert (create(driver, *THEN).state, bodies(driver)) == ("failed", CALLBACKS)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_dead_before_failure", [False, True])
 @pytest.mark.parametrize("form", ["part", "part with a next step", "step before a part"])
 def test_a_failed_batch_does_not_wait_for_dead_letters(driver: Driver, form: str, is_dead_before_failure: bool) -> None:

@@ -77,6 +77,7 @@ def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(group_limits, "REGROUPED_MAX", 3)
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("small_steps")
 @pytest.mark.parametrize("seed", range(30))
 def test_older_messages_run_once_and_in_order(driver: Driver, seed: int) -> None:
@@ -132,6 +133,7 @@ def rounds_of_leases(driver: Driver) -> list[list[bytes]]:
     return rounds
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(30))
 def test_commands_during_an_adoption_have_the_same_effect_as_after_it(
     driver: Driver, monkeypatch: pytest.MonkeyPatch, seed: int

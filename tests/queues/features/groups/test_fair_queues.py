@@ -61,6 +61,7 @@ def leased(driver: Driver, count: int = 1_000) -> str:
     return b"".join(driver.bodies(driver.lease(count))).decode()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("limit", [None, 1_000])
 @pytest.mark.parametrize("at_once", [1, 3, 1_000])
 def test_groups_take_turns_also_within_one_lease(driver: Driver, at_once: int, limit: int | None) -> None:

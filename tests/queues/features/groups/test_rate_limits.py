@@ -108,6 +108,7 @@ def test_a_queue_that_is_empty_when_its_window_moves_wakes_no_lease(driver: Driv
     assert not driver.keys(RATE_WINDOW)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", [Lease, LeaseBy, LeaseGroups])
 @pytest.mark.parametrize("settle", [False, True])
 def test_each_way_to_lease_keeps_the_rate(driver: Driver, kind: type[Lease], settle: bool) -> None:

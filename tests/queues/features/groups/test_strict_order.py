@@ -84,6 +84,7 @@ def stopped(driver: Driver) -> Driver:
     return driver
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("way", ["reject", "nack", "lease expiry", "expiry", "discard"])
 def test_each_kind_of_failure_stops_only_its_group(driver: Driver, way: str) -> None:
     define(driver, max_failures=1, dead_letter_queue=None if way == "discard" else DEAD)
@@ -130,6 +131,7 @@ def test_a_failed_job_keeps_its_place_through_a_retry_and_an_edit(driver: Driver
     assert [driver.keys(table) for table in (STOP, STOPPED_GROUP, PLACE)] == [[], [], []]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("event", ["delete", "purge", "ack", "elsewhere", "other group", "resume", "switch off"])
 def test_only_a_return_or_a_skip_removes_a_stop(stopped: Driver, event: str) -> None:
     define(stopped, queue=OTHER)
@@ -329,6 +331,7 @@ def test_a_stopped_group_leaves_a_quarantined_queue_paused(stopped: Driver) -> N
     assert drain(stopped, OTHER) == [b"2", b"3"]
 
 
+@pytest.mark.sweep
 def test_stopped_groups_cause_no_scan_in_the_other_groups(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     def scans_of_two_jobs() -> int:
         scans = []
@@ -364,6 +367,7 @@ def test_a_job_looks_its_group_up_once_among_the_stopped_groups(
     assert sum(key.startswith(STOPPED_GROUP) for key in read) == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(8))
 def test_no_job_starts_before_each_earlier_one_has_succeeded(driver: Driver, seed: int) -> None:
     random = Random(seed)

@@ -143,6 +143,7 @@ def in_names_of_bad_queue(key: bytes) -> bool:
 CASES |= {f"name in a {name}": (*case, in_names_of_bad_queue, f"queue {BAD}") for name, case in OF_NAMES.items()}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", CASES)
 def test_one_quarantine_contains_the_defect(node: Node, name: str) -> None:
     before, command, is_defective, owner = CASES[name]

@@ -107,6 +107,7 @@ def test_schedules_with_a_star_follow_elapsed_time(expression: str, day: str) ->
         assert len(steps) == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "America/New_York", "Australia/Lord_Howe", "Asia/Beirut", "UTC"])
 @pytest.mark.parametrize("expression", ["30 2 * * *", "0 0 * * *", "5 0,1,2,3 * * *", "*/7 * * * *", "59 23 31 12 *"])
 def test_each_tick_is_later_than_the_last(zone: str, expression: str) -> None:
@@ -118,6 +119,7 @@ def test_each_tick_is_later_than_the_last(zone: str, expression: str) -> None:
         at = later
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "bad",
     [
@@ -211,6 +213,7 @@ def test_ticks_of_a_long_downtime_are_skipped_in_a_few_bounded_steps() -> None:
     assert tick_proposer.build_tick(record(schedule(), 1), 1 << 62).skipped > 1 << 50, "an interval takes no steps"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("zone", "day"),
     [

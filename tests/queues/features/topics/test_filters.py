@@ -18,6 +18,7 @@ def takes(conditions: Any, **attributes: Any) -> bool:
     return filters.parse(msgspec.json.encode(conditions)).matches(text)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("conditions", "attributes", "taken"),
     [
@@ -69,6 +70,7 @@ def test_a_filter_matches(conditions: Any, attributes: dict[str, Any], taken: bo
     assert takes(conditions, **attributes) is taken
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("text", "why"),
     [

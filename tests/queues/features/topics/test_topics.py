@@ -148,6 +148,7 @@ def test_a_publish_is_bounded_by_its_copies(driver: Driver, monkeypatch: pytest.
     assert driver.do(Publish(TOPIC, [EnqueuePart(0, None, blob(b"xxxx"))])).reason == "too_large"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("command", "copies"),
     [
