@@ -34,7 +34,7 @@ BESIDE = {
     "POST /v1/queues/{queue}/archive/replay": ["read:jobs", "produce:jobs"],
     "POST /v1/queues/{queue}/archive/undo": ["read:jobs", "produce:jobs"],
     "POST /v1/queues/{queue}/copies": ["produce:jobs"],
-    "POST /v1/queues/{queue}/restores": ["produce:jobs"],
+    "POST /v1/queues/{queue}/restores": ["admin:jobs"],
     "POST /v1/queues/{queue}/move": ["admin:target", "produce:target"],
 }
 #: Permission -> (grants that are sufficient, their namespace), for the name `jobs`.
