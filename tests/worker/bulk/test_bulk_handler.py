@@ -59,7 +59,10 @@ def in_virtual_time(test: Callable[[Memory, Worker], Coroutine[Any, Any, None]])
         async with Memory() as client:
             await test(client, Worker(client))
 
-    return lambda: virtual_time.run(run())
+    def run_test() -> None:  # pytest cannot mark a lambda
+        virtual_time.run(run())
+
+    return run_test
 
 
 async def drain(worker: Worker) -> None:
