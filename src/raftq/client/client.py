@@ -45,9 +45,8 @@ from raftq.client.producing.dropped_message_warnings import warn_of_own_duplicat
 from raftq.client.producing.producer import Batching, Producer, seconds_until
 from raftq.client.settings import Filter, QueueChanges, QueueSettings, QueueState
 from raftq.client.stats import Stats
-from raftq.client.validation import checked_token, queue_name
+from raftq.client.validation import checked_token, hidden, queue_name
 from raftq.client.values.writing import DumpingOnce
-from raftq.common.secret_text import hidden
 from raftq.common.url_secrets import printable_urls
 from raftq.common.urls import node_urls
 from raftq.requests import DedupUntil

@@ -95,7 +95,7 @@ from raftq.client.settings import (
 )
 from raftq.client.stats import Stats
 from raftq.client.transactions import Operation
-from raftq.common.secret_text import hidden
+from raftq.client.validation import hidden
 from raftq.requests import ArchiveMode, ArchiveOutcome, DedupUntil
 
 

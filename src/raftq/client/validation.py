@@ -9,12 +9,11 @@ import time
 from collections.abc import AsyncIterable, Iterable, Mapping
 from datetime import date, datetime, timedelta
 from functools import lru_cache
-from typing import Any, get_args
+from typing import Any, cast, get_args
 
 import msgspec
 
 from raftq.common import units
-from raftq.common.secret_text import hidden
 from raftq.requests import NAME_PATTERN, When
 
 _TOKEN = re.compile(r"rq_[0-9a-f]{12}_[A-Za-z0-9_-]{43}")
@@ -54,6 +53,21 @@ def qualified_name(namespace: str | None, queue: str) -> str:
     """
     prefix = "" if namespace is None or namespace == "default" else f"{queue_name(namespace)}:"
     return prefix + queue_name(queue)
+
+
+class _SecretText(str):
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        return "'...'"
+
+
+def hidden[T](token: T) -> T:
+    """Return an equal text whose repr hides it, or any other value as it is. msgspec cannot encode such a text.
+
+    Sentry, for example, sends the repr of each variable in the frames of an error, also from within dicts and tuples.
+    """
+    return cast("T", _SecretText(token)) if isinstance(token, str) else token
 
 
 def checked_token(text: str) -> str:

@@ -23,7 +23,7 @@ from raftq.client.connection.request_retries import Patience
 from raftq.client.errors import NotFound
 from raftq.client.models import EnqueuedMessage
 from raftq.client.sync import Client
-from raftq.common.secret_text import hidden
+from raftq.client.validation import hidden
 from raftq.django.backend_base import BaseTaskBackend
 from raftq.django.jobs import Job, new_result, result_from_message, update_result
 from raftq.django.options import RaftqTask

@@ -14,8 +14,8 @@ from weakref import WeakSet
 
 from raftq.client.connection.event_loop_binding import delaying_forks
 from raftq.client.log import Log
+from raftq.client.validation import hidden
 from raftq.common import units
-from raftq.common.secret_text import hidden
 from raftq.common.urls import DEFAULT_URL, local_address, node_urls
 
 #: In these variables, `raftq worker` offers the cluster in ./data to the application and to its child processes.
