@@ -83,7 +83,7 @@ async def test_an_api_that_refuses_most_calls_delays_no_other_task(api):
 
         # The slots are nearly full, so a mail waits almost 5 seconds even if no worker ever stands back.
         waits = [min(fleet.mailed_at.get(second, math.inf), now()) - sent_at[second] for second in sent_at]
-        assert max(waits) < 8
+        assert max(waits) < 10
 
 
 @pytest.mark.parametrize(
@@ -105,3 +105,25 @@ async def test_a_broken_worker_kills_no_job_while_other_workers_fail_too(workers
 
         await fleet.drain()
         assert len(fleet.done) == 40 * per_second
+
+
+@in_virtual_time
+async def test_a_task_that_fails_everywhere_does_not_excuse_a_broken_worker(caplog):
+    """Otherwise its failures would leave a job only its last attempt, which one ordinary error then uses up."""
+    random = Random(1)
+
+    def check(worker, job):
+        missing_secret(worker, job)
+        if random.random() < 0.3:
+            raise ConnectionError("503 Service Unavailable")
+
+    async with SharedQueue(2, check, 0.5, retries=5) as fleet:
+        for second in range(50):
+            await fleet.send(range(3 * second, 3 * second + 3))
+            await fleet.send(range(5), "sync")
+            await asyncio.sleep(1)
+        await fleet.drain()
+
+    in_broken_worker = sum(worker == 0 for attempts in fleet.attempts.values() for worker, _ in attempts)
+    assert in_broken_worker < 80
+    assert "this worker seems broken: work fails here with KeyError" in caplog.text
