@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 import msgspec
 import pytest
 import sentry_sdk
+from celery import Celery
 from sentry_sdk.transport import Transport
 
 from raftq import AsyncClient, Client, RaftqError
@@ -119,4 +120,13 @@ def test_a_wrong_argument_reports_no_token(arguments):
         Client(**{"urls": "https://127.0.0.1:1", "token": TOKEN} | arguments)
 
     del arguments
+    assert SECRET not in report_of(caught.value)
+
+
+def test_a_wrong_option_of_celery_reports_no_token_from_its_broker_url():
+    options = {"ca_file": "missing.crt"}
+    app = Celery(broker=f"raftqs://:{TOKEN}@127.0.0.1:1", broker_transport_options=options, set_as_current=False)
+    with app, pytest.raises(Exception, match=r"missing\.crt") as caught:
+        app.send_task("job")
+
     assert SECRET not in report_of(caught.value)
