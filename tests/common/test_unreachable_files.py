@@ -15,6 +15,7 @@ from raftq.node.offline.offline_backup import node_folders
 from raftq.node.settings import config_sources
 from raftq.node.settings.config import Config
 from raftq.outbox.connections import SqliteConnection
+from raftq.storage import log_format
 
 CAUSE = "Too many levels of symbolic links"
 
@@ -73,3 +74,8 @@ def test_write_says_why_it_cannot_read_its_file(closed):
 def test_a_relay_says_why_it_cannot_open_its_database(closed):
     with pytest.raises(OSError, match=CAUSE):
         SqliteConnection(closed / "shop.db").execute("SELECT 1")
+
+
+def test_a_log_that_cannot_be_listed_does_not_count_as_empty(closed):
+    with pytest.raises(OSError, match=CAUSE):
+        log_format.segments(closed)
