@@ -103,7 +103,7 @@ def test_make_targets_exist() -> None:
         assert set(re.findall(rf"\bmake {command}=([a-z-]+)", code)) <= set(re.findall(rf"\n{kind}\.(\S+) =", makefile))
 
 
-@pytest.mark.sweep
+@pytest.mark.generated  # it reads the tests of all stages, as only `make check` does
 def test_tests_exist() -> None:
     files = list((ROOT / "tests").rglob("test_*.py"))
     tests = {name for file in files for name in re.findall(r"def (test_\w+)", file.read_text(encoding="utf-8"))}
