@@ -4,7 +4,7 @@ import pytest
 
 from raftq.client.client import AsyncClient
 from raftq.client.connection import request_retries
-from raftq.client.values import guards
+from raftq.client.values import check, doubts, writing
 from tests.client.fake_nodes import Node, client_of, running
 
 
@@ -15,10 +15,10 @@ def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(autouse=True)
-def _forget_advice(monkeypatch: pytest.MonkeyPatch) -> None:
+def _forget_warnings(monkeypatch: pytest.MonkeyPatch) -> None:
     """Many tests give their tasks and classes the same names."""
-    monkeypatch.setattr(guards, "_counts", {})
-    monkeypatch.setattr(guards, "_warned", set())
+    for module in check, doubts, writing:
+        monkeypatch.setattr(module._log, "_warned", set())
 
 
 @pytest.fixture

@@ -1,1 +1,1 @@
-from tests.client.conftest import _forget_advice, client, node, unhurried
+from tests.client.conftest import _forget_warnings, client, node, unhurried

@@ -8,7 +8,7 @@ import pytest
 from raftq.client.client import AsyncClient
 from raftq.client.models import NewMessage
 from raftq.worker.worker import Worker
-from tests.client.conftest import _forget_advice, client, node, unhurried
+from tests.client.conftest import _forget_warnings, client, node, unhurried
 from tests.client.fake_nodes import Node
 from tests.worker import modes
 

@@ -598,7 +598,9 @@ async def test_the_member_of_a_union_keeps_its_type_or_rejects_the_job(client):
         return [Declined(id="7")]
 
     assert await results_of_two_attempts(client, charge) == [[Declined(id="7")]] * 2
-    assert "`$[0]` would come back with another type" in await results_of_two_attempts(client, charge_all)
+    assert "`result[]` has the type Declined, but would arrive as Paid" in await results_of_two_attempts(
+        client, charge_all
+    )
 
 
 @pytest.mark.parametrize("has_pydantic", [False, True])
@@ -614,9 +616,9 @@ async def test_path_self_and_awaitable_are_ordinary_annotations(client, monkeypa
 @pytest.mark.parametrize(
     ("value", "changes"),
     [
-        ({"prices": [Decimal(1)]}, ["Decimal comes back as str"]),
-        ({1: 2}, ["int comes back as str"]),
-        ((1, 2), ["tuple comes back as list"]),
+        ({"prices": [Decimal(1)]}, ["Decimal, but would arrive as str"]),
+        ({1: 2}, ["int, but would arrive as str"]),
+        ((1, 2), ["tuple, but would arrive as list"]),
         ({"plain": [1, 1.0, None, "a"]}, []),
     ],
 )
@@ -629,7 +631,9 @@ async def test_a_value_that_loses_its_type_is_logged_once(client, caplog, monkey
             checkpoint(f"typed-{number}", Decimal, 1)
 
     await (work(client, job) if is_in_job else asyncio.to_thread(job))
-    assert [text.split("in a job, ")[1].split(".")[0] for text in caplog.messages if "checkpoint '" in text] == changes
+    assert [
+        text.split("has the type ")[1].split(".")[0] for text in caplog.messages if "checkpoint '" in text
+    ] == changes
 
 
 def test_a_result_that_would_reject_a_job_is_logged_outside_of_a_job(caplog):
@@ -670,7 +674,7 @@ async def test_a_call_that_returns_a_lazy_iterator_is_logged(client, caplog):
     assert "returned a map" in caplog.text
 
 
-def test_a_result_that_its_own_eq_finds_unchanged_is_saved() -> None:
+def test_a_changed_excluded_field_is_refused_even_if_its_own_eq_ignores_it() -> None:
     class Charge(BaseModel):
         id: int
         response: str = Field("", exclude=True)
@@ -684,4 +688,6 @@ def test_a_result_that_its_own_eq_finds_unchanged_is_saved() -> None:
 
     charge.__annotations__["return"] = Charge
     results = ResultType(charge)
-    assert results.decode(results.encode(Charge(id=7, response="raw"), 1000)).id == 7
+    assert results.decode(results.encode(Charge(id=7), 1000)).id == 7
+    with pytest.raises(ValueError, match=r"`result\.response` .* leaves it out of the JSON"):
+        results.encode(Charge(id=7, response="raw"), 1000)

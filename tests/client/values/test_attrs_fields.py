@@ -80,14 +80,16 @@ def test_guard_a_checkpoint_may_have_private_state_and_defaults(kind, value):
 
 @pytest.mark.parametrize(("kind", "value"), LOST)
 def test_a_body_that_would_lose_a_field_is_refused(kind, value):
-    with pytest.raises(TypeError, match=r"_cents` would be reset"):
+    with pytest.raises(TypeError, match=r"_cents` would arrive with another value .* leaves it out of the JSON"):
         handler_of(kind).message(value)
 
 
 @pytest.mark.sweep
 @pytest.mark.parametrize(("kind", "value"), LOST)
 def test_a_checkpoint_that_would_lose_a_field_is_refused(kind, value):
-    with pytest.raises(Rejected, match=r"cannot be saved: .*_cents` would be reset"):
+    with pytest.raises(
+        Rejected, match=r"cannot be saved: .*_cents` would arrive with another value .* leaves it out of the JSON"
+    ):
         run_checkpoint(kind, value)
 
 
@@ -128,7 +130,9 @@ def test_guard_a_result_for_a_next_step_may_have_private_state_and_defaults(kind
 @pytest.mark.parametrize("producer", PRODUCERS)
 @pytest.mark.parametrize(("kind", "value"), LOST)
 def test_no_next_step_runs_with_a_result_that_has_lost_a_field(kind, value, producer):
-    with pytest.raises(Rejected, match=r"cannot be stored: .*_cents` would be reset"):
+    with pytest.raises(
+        Rejected, match=r"cannot be stored: .*_cents` would arrive with another value .* leaves it out of the JSON"
+    ):
         run_chain(kind, value, producer)
 
 
@@ -138,7 +142,9 @@ class Receipt(NamedTuple):
 
 @pytest.mark.parametrize("container", [list, tuple, Receipt._make])
 def test_a_lost_field_is_found_in_any_container(container):
-    with pytest.raises(Rejected, match=r"cannot be stored: .*_cents` would be reset"):
+    with pytest.raises(
+        Rejected, match=r"cannot be stored: .*_cents` would arrive with another value .* leaves it out of the JSON"
+    ):
         run_chain(list[Payment], container([Payment(1, cents=500)]), "task without an annotation")
 
 

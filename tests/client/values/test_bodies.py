@@ -144,7 +144,7 @@ class Version:
 
 
 def test_bytes_are_refused_where_they_would_become_base64_for_a_str():
-    with pytest.raises(TypeError, match=r"`\$.text` .* base64"):
+    with pytest.raises(TypeError, match=r"`body.text` .* base64"):
         delivered(Version, Version(b"abc"))
 
     assert delivered(str, b"abc") == "abc"

@@ -89,7 +89,7 @@ def test_a_secret_at_any_depth_of_an_untyped_field_reaches_nobody_as_asterisks(s
 
 
 def test_the_refusal_of_a_secret_does_not_advise_an_annotation():
-    with pytest.raises(TypeError, match=r"is a secret.*get_secret_value.*codec"):
+    with pytest.raises(TypeError, match=r"asterisks of a secret.*get_secret_value.*codec"):
         receivers(Source)[1].message(Source(options={"password": PASSWORD}))
 
 

@@ -345,7 +345,7 @@ def test_a_refusal_names_the_field_but_not_the_secret_also_with_a_middleware() -
     @worker.handler("logins")
     def log_in(logins: list[Masked]) -> None: ...
 
-    with pytest.raises(TypeError, match=r"`\$\[0\].password` would arrive with another value") as refusal:
+    with pytest.raises(TypeError, match=r"`body\[\].password` would arrive with another value") as refusal:
         log_in.message([Masked(password=SecretStr("hunter2"))])
     assert "hunter2" not in str(refusal.value)
 
@@ -384,7 +384,6 @@ class Point(NamedTuple):
         (Charge, LargeCharge(cents=1, approver="ada")),
         (Charge, Refund(cents=1)),
         (Masked, {"password": "hunter2"}),
-        (dict, Masked(password=SecretStr("hunter2"))),
         (dict[str, Any], {"id": UUID(int=1), "sizes": (1, 2), "by_number": {1: 2}}),
         (Untyped, Untyped(details={"day": date(2026, 1, 1), "by_number": {1: 2}})),
         (Stamped, Stamped(datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin")))),
@@ -405,10 +404,11 @@ def test_a_conversion_that_the_handler_asks_for_is_not_refused(kind: Any, body: 
         (dict[str, Excluded], {"a": Excluded(tenant=1)}),
         (tuple[int, Excluded | None], (1, Excluded(tenant=1))),
         (Payment, {"step": Refund(cents=1)}),
+        (dict, Masked(password=SecretStr("hunter2"))),
     ],
 )
 def test_a_changed_value_is_found_inside_containers_and_unions(kind: Any, body: Any) -> None:
-    assert "another value" in (BodyConverter(kind).mismatch(body) or "")
+    assert "would arrive" in (BodyConverter(kind).mismatch(body) or "")
 
 
 @pytest.mark.parametrize("result", ["x" * 70_000, object(), float("nan")], ids=["large", "object", "nan"])
@@ -466,18 +466,20 @@ async def test_a_value_returned_after_the_ack_is_reported_as_missing(
 
 
 def test_only_the_values_that_changed_are_compared_with_their_types(monkeypatch: pytest.MonkeyPatch) -> None:
-    compare = Mock(wraps=losses._differences)
-    monkeypatch.setattr(losses, "_differences", compare)
+    compare = Mock(wraps=losses._is_loss)
+    monkeypatch.setattr(losses, "_is_loss", compare)
     body = {"day": date(2026, 1, 1), "rows": [{"number": number} for number in range(1000)]}
     assert BodyConverter(Mapping[str, Any]).mismatch(body) is None
-    assert compare.call_count == 2
+    assert compare.call_count == 1
 
 
 @pytest.mark.parametrize("kind", [list, list[dict], list[dict[str, Any]] | None])
 def test_untyped_rows_with_dates_are_not_compared_one_by_one(kind: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    compare = Mock(wraps=losses._differences)
-    monkeypatch.setattr(losses, "_differences", compare)
+    compare = Mock(wraps=losses.changes)
+    monkeypatch.setattr(losses, "changes", compare)
     rows: list[Any] = [{"id": number, "day": date(2030, 1, 1)} for number in range(100)]
     assert BodyConverter(kind).mismatch(rows) is None
-    assert compare.call_count == 1
-    assert "`$[100][...]` would arrive" in str(BodyConverter(kind).mismatch([*rows, {"price": float("nan")}]))
+    assert compare.call_count == 0
+    assert "`body[][...]` has the type float, but would arrive as NoneType" in str(
+        BodyConverter(kind).mismatch([*rows, {"price": float("nan")}])
+    )

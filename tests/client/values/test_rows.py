@@ -23,7 +23,7 @@ from sqlmodel import AutoString, Field, Session, SQLModel, create_engine, select
 
 from raftq import Client, JobFailed, NewMessage, Rejected, Worker, checkpoint, current_delivery
 from raftq.client.encoding.body_encoding import encode
-from raftq.client.values import advice, guards
+from raftq.client.values import check
 from raftq.client.values.columns import rows_in
 from raftq.testing import Recorder
 from tests.worker.memory_worker import drain, with_memory_node
@@ -103,7 +103,7 @@ def refreshed_in_part(engine):
     with Session(engine) as session:
         session.add(bill := Bill(status="paid", cents=4200))
         session.commit()
-        session.refresh(bill, ["id", "status", "revision"])
+        session.refresh(bill, ["id", "status", "revision", "secret"])
     return bill
 
 
@@ -192,8 +192,8 @@ def test_a_warning_names_exactly_the_columns_that_the_stored_result_lacks(engine
     result = [row, [row], {"bill": row}, Envelope(bill=row)][place]
     warnings = []
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(guards, "_warned", set())
-        patch.setattr(advice._log, "warning", lambda _format, text: warnings.append(text))
+        patch.setattr(check._log, "_warned", set())
+        patch.setattr(check._log, "warning", lambda _format, text: warnings.append(text))
         [received] = passed_on(result)
 
     stored = received if place == 0 else received[0 if place == 1 else "bill"]
@@ -232,7 +232,7 @@ async def test_a_next_task_gets_no_default_for_an_unloaded_column_and_no_warning
     await drain(worker)
 
     assert len(got) == runs
-    assert ("Bill.cents is not loaded" in caplog.text, "lacks columns" in caplog.text) == (not runs, False)
+    assert ("`result.cents` is not loaded" in caplog.text, "lacks columns" in caplog.text) == (not runs, False)
 
 
 def assert_lacks_cents(bill):
@@ -308,9 +308,18 @@ def test_an_unloaded_column_arrives_unloaded(engine, road):
 
 
 def test_a_committed_row_that_nothing_may_read_arrives_with_its_key_only(engine):
-    row = committed(engine)
+    with Session(engine) as session:
+        session.add(row := Bill(cents=4200))
+        session.commit()
+        session.refresh(row, ["secret"])
+
     assert_lacks_cents(as_checkpoint(row))
     assert "id" not in vars(row)
+
+
+def test_an_excluded_column_that_is_unloaded_does_not_arrive_as_its_default(engine):
+    with pytest.raises(Rejected, match=r"`result\.secret` is not loaded"):
+        as_checkpoint(committed(engine))
 
 
 def test_a_committed_row_is_refused_before_the_next_step_of_a_part(engine):
@@ -337,9 +346,9 @@ def test_a_merge_keeps_the_stored_value_of_an_unloaded_column_and_an_add_inserts
 
 
 def test_an_annotation_that_would_give_an_unloaded_column_its_default_refuses_the_row(engine):
-    with pytest.raises(Rejected, match="cents is not loaded"):
+    with pytest.raises(Rejected, match="cents` is not loaded"):
         as_checkpoint(loaded_without(engine, "cents"), Amount)
-    with pytest.raises(Rejected, match="cents is not loaded"):
+    with pytest.raises(Rejected, match="cents` is not loaded"):
         passed_on(loaded_without(engine, "cents"), Amount)
 
     assert as_checkpoint(loaded_without(engine, "cents"), Plain) == Plain(**WITHOUT_CENTS)

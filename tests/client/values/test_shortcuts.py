@@ -1,6 +1,5 @@
 """Each shortcut of the checks accepts and refuses exactly what the complete search does."""
 
-import enum
 from collections import OrderedDict, deque
 from dataclasses import dataclass
 from datetime import date
@@ -15,11 +14,11 @@ from hypothesis import strategies as st
 from sqlalchemy import orm
 from sqlmodel import Field, Session, SQLModel, create_engine
 
-from raftq.client.values import check, losses, records, rows
+from raftq.client.values import ValueWouldChange, check, records, rows
 from raftq.client.values.changes import first_change
-from raftq.client.values.guards import ValueWouldChange
+from raftq.client.values.hand_over import hand_over
 from raftq.client.values.value_type import RoundTrip, ValueType
-from raftq.client.values.writing import to_json
+from raftq.client.values.writing import to_plain
 from raftq.worker.tasks.signature import TaskSignature
 from tests.client.values.generated_values import describe, generate
 
@@ -56,10 +55,6 @@ class Model(pydantic.BaseModel):
     item: Any
 
 
-class Magic(bytes, enum.Enum):
-    PNG = b"\x89PNG"
-
-
 HOLDERS = [
     Box,
     Private,
@@ -82,42 +77,6 @@ def wrapped(value, layers):
     return value
 
 
-@pytest.mark.sweep
-@settings(max_examples=200)
-@given(st.sampled_from(["text", 197, 0.5, None, date(2027, 1, 4), b"", bytearray(b"a"), Magic.PNG]), holders)
-def test_no_value_with_bytes_counts_as_lacking_them(leaf, layers):
-    lacks_bytes = losses.lacks_bytes(wrapped(leaf, layers))
-
-    if isinstance(leaf, bytes | bytearray):
-        assert not lacks_bytes
-    elif set(layers) <= {Box, Packed}:
-        assert lacks_bytes
-
-
-@pytest.mark.sweep
-@settings(max_examples=100)
-@given(seeds)
-def test_both_searches_for_bytes_refuse_the_same_results(seed):
-    sample = generate(seed)
-
-    def is_refused(many_records_bytes):
-        value = sample.build()
-        try:
-            text = to_json(value)
-        except TypeError, ValueError:
-            return None
-
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(check, "_MANY_RECORDS_BYTES", many_records_bytes)
-            try:
-                check.refuse_base64(value, text, ValueType(sample.annotation), "caller")
-            except ValueWouldChange:
-                return True
-        return False
-
-    assert is_refused(0) == is_refused(2**30)
-
-
 @pytest.mark.parametrize(("text", "counts"), [(b"text", {}), ("text", {b"key": 1})])
 def test_bytes_for_text_are_refused_in_the_last_of_many_records(text, counts):
     @dataclass
@@ -128,7 +87,7 @@ def test_bytes_for_text_are_refused_in_the_last_of_many_records(text, counts):
     value = [*(Line("text", {"key": 1}) for _ in range(499)), Line(text, counts)]
 
     with pytest.raises(ValueWouldChange, match="base64"):
-        check.refuse_base64(value, to_json(value), ValueType(list[Line]), "caller")
+        check.ResultCheck("task", hand_over(value), ValueType(list[Line])).for_caller()
 
 
 @pytest.mark.sweep
@@ -174,8 +133,12 @@ def test_an_attribute_that_is_mapped_after_the_first_check_counts_as_unloaded():
     assert rows.unloaded_attributes(shop) == {"name"}
 
 
-def write_then_read(value_type, value):
-    plain = value_type.write(value)
+def write(value_type, value):
+    return value_type.round_trip(value, to_plain(value)).plain
+
+
+def write_then_read(value_type, value, plain, round_trip=ValueType.round_trip):
+    plain = round_trip(value_type, value, plain).plain
     return RoundTrip(plain, value_type.read(plain))
 
 
@@ -212,9 +175,9 @@ def test_an_argument_with_unset_fields_is_validated_once():
             validated.append(self)
 
     value = Patch()
-    trip = ValueType(Patch).round_trip(value)
+    trip = ValueType(Patch).round_trip(value, to_plain(value))
 
-    assert (trip.plain, first_change(value, trip.received, ""), len(validated)) == ({}, None, 2)
+    assert (trip.plain, first_change(value, trip.received), len(validated)) == ({}, None, 2)
 
 
 def test_an_unset_tag_is_sent_and_other_unset_fields_are_not():
@@ -223,5 +186,5 @@ def test_an_unset_tag_is_sent_and_other_unset_fields_are_not():
         reason: Literal["late", "broken"] = "late"
         note: str | None = None
 
-    assert ValueType(Refund).write(Refund()) == {"kind": "refund"}
-    assert ValueType(Refund).write(Refund(note=None)) == {"kind": "refund", "note": None}
+    assert write(ValueType(Refund), Refund()) == {"kind": "refund"}
+    assert write(ValueType(Refund), Refund(note=None)) == {"kind": "refund", "note": None}

@@ -80,4 +80,4 @@ KEYS = st.text(max_size=2) | st.integers()
 def test_the_quick_comparison_passes_only_what_the_full_one_passes(value):
     plain = to_plain(value)
     assert are_identical(plain, to_plain(plain), plain)
-    assert not are_identical(value, plain, plain) or first_change(value, plain, "") is None
+    assert not are_identical(value, plain, plain) or first_change(value, plain) is None

@@ -93,7 +93,7 @@ def test_any_other_dict_arrives_exactly_or_its_keys_are_refused(value):
         try:
             ECHO.enqueue(value)
         except TypeError as error:
-            assert "the keys of `value" in str(error)  # noqa: PT017 - either outcome is right
+            assert "Use text keys" in str(error)  # noqa: PT017 - either outcome is right
         else:
             assert repr(recorder.messages[0].run(ECHO)) == repr(value)
 
@@ -138,19 +138,19 @@ def test_keys_are_described_only_if_the_call_needs_that(annotation, value, notes
 @pytest.mark.parametrize(
     ("annotation", "value", "keys"),
     [
-        (Any, {"counts": {1: 1}, "rows": [{1: "a", "x": "b"}]}, "`value['rows'][]` (int and str)"),
-        (Any, {7: "a", "7": "b"}, "`value` (int and str)"),
-        (Any, {"ada@example.org": {True: 1}}, "`value[...]` (bool)"),
-        (Any, {date(2027, 1, 4): 1, datetime(2027, 1, 5): 2}, "`value` (date and datetime)"),
-        (Any, {Decimal("NaN"): 1}, "`value` (Decimal)"),
-        (dict[str, str], {7: "a"}, "`value` (int)"),
-        (Box, Box({7: 1}), "`value.item` (int)"),
+        (Any, {"counts": {1: 1}, "rows": [{1: "a", "x": "b"}]}, "`value[...][].keys()` has the type int"),
+        (Any, {7: "a", "7": "b"}, "`value` would arrive with another value"),
+        (Any, {"ada@example.org": {True: 1}}, "`value[...]"),
+        (Any, {date(2027, 1, 4): 1, datetime(2027, 1, 5): 2}, "`value.keys()` has the type date"),
+        (Any, {Decimal("NaN"): 1}, "`value.keys()`"),
+        (dict[str, str], {7: "a"}, "`value.keys()` has the type int"),
+        (Box, Box({7: 1}), "`value.item.keys()` has the type int"),
     ],
 )
 def test_a_refusal_names_the_dict_and_the_remedy(annotation, value, keys):
     with pytest.raises(TypeError, match="Use text keys, or annotate their type") as refusal:
         task_of(annotation).message(value)
-    assert f"the keys of {keys}" in str(refusal.value)
+    assert keys in str(refusal.value)
 
 
 @pytest.mark.sweep

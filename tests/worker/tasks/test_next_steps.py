@@ -17,7 +17,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftq import Worker
-from raftq.client.values import guards
+from raftq.client.values import check
 from raftq.testing import Recorder
 from raftq.worker.tasks import signature
 from tests.worker.helpers import at_work
@@ -94,7 +94,7 @@ class Chain:
 
 @pytest.fixture(autouse=True)
 def _fresh_warnings(monkeypatch):
-    monkeypatch.setattr(guards, "_warned", set())
+    monkeypatch.setattr(check._log, "_warned", set())
 
 
 @pytest.mark.sweep
@@ -126,7 +126,7 @@ async def test_a_result_that_would_change_is_a_dead_letter_and_no_step_runs(clie
     await drain(chain.worker)
 
     [letter] = [each async for each in client.find("raftq.tasks.dead")]
-    assert "`$[...][0]` would reach the next step with another value or class" in letter.dead_letter.reason
+    assert "`result[...][]` has the type Declined, but would arrive as Approved" in letter.dead_letter.reason
     assert (chain.got, letter.attributes["kind"]) == ([], "give")
 
 
@@ -273,7 +273,6 @@ def test_a_default_that_its_field_would_refuse_or_that_is_a_model_stays_unset():
         ({b"name": b"ada"}, dict[bytes, bytes], {b"name": b"ada"}),
         ({"name": b"ada"}, dict[str, Any], {"name": "YWRh"}),
         (b"ada", Any, "YWRh"),
-        ("YWRh", bytes, b"ada"),
         ("ada", str, "ada"),
     ],
 )
@@ -300,7 +299,7 @@ async def test_bytes_never_reach_a_step_as_base64_where_it_declares_text(client,
     await drain(chain.worker)
 
     [letter] = [each async for each in client.find("raftq.tasks.dead")]
-    assert "would turn into each other as base64" in letter.dead_letter.reason
+    assert "JSON has bytes as text, such as base64" in letter.dead_letter.reason
     assert chain.got == []
 
 
@@ -404,7 +403,7 @@ async def test_a_step_never_gets_other_bytes_because_only_one_side_is_a_model(cl
     await drain(chain.worker)
 
     [letter] = [each async for each in client.find("raftq.tasks.dead")]
-    assert "would reach the next step as other bytes" in letter.dead_letter.reason
+    assert "with another value of the type bytes" in letter.dead_letter.reason
     assert chain.got == []
 
 
@@ -479,8 +478,8 @@ def test_a_step_may_read_the_bytes_of_a_model_as_text_beside_a_default_of_bytes(
 
 
 @pytest.mark.parametrize(("value", "convert"), [(zlib.compress(b"ada"), zlib.decompress), (b"YWRh", b64decode)])
-def test_a_validator_outside_a_model_may_convert_the_bytes_of_a_result(value, convert):
-    assert Chain(value, Annotated[bytes, pydantic.AfterValidator(convert)], returns=bytes).run() == [b"ada"]
+def test_a_step_whose_validator_changes_bytes_does_not_run(value, convert):
+    assert Chain(value, Annotated[bytes, pydantic.AfterValidator(convert)], returns=bytes).run() == []
 
 
 @dataclass
@@ -504,8 +503,6 @@ class Attachment:
 @pytest.mark.parametrize(
     ("value", "returns", "kind", "expected"),
     [
-        ("YWRh", Any, bytes, b"ada"),
-        ({"name": "YWRh"}, dict[str, Any], RecordWithBytes, RecordWithBytes(b"ada")),
         ("YWRh", str, pydantic.Base64Bytes, b"ada"),
         (RecordWithText("ada"), RecordWithText, ModelWithBytes, ModelWithBytes(name=b"ada")),
         ("", str, bytes, b""),
@@ -515,7 +512,7 @@ class Attachment:
         (Attachment("done", b"ada"), Attachment, Attachment | None, Attachment("done", b"ada")),
     ],
 )
-def test_a_step_gets_bytes_from_untyped_base64_and_from_text_that_it_reads_on_purpose(value, returns, kind, expected):
+def test_a_step_gets_bytes_from_bytes_and_from_text_that_it_reads_on_purpose(value, returns, kind, expected):
     assert Chain(value, kind, returns=returns).run() == [expected]
 
 
@@ -524,6 +521,8 @@ def test_a_step_gets_bytes_from_untyped_base64_and_from_text_that_it_reads_on_pu
     ("value", "returns", "kind"),
     [
         ("done", str, bytes),
+        ("done", Any, bytes),
+        ({"name": "done"}, dict[str, Any], RecordWithBytes),
         (hashlib.sha256(b"ada").hexdigest(), str | None, bytes | None),
         (["done"], list[str], list[bytearray]),
         (RecordWithText("done"), RecordWithText, RecordWithBytes),
@@ -531,13 +530,13 @@ def test_a_step_gets_bytes_from_untyped_base64_and_from_text_that_it_reads_on_pu
     ],
 )
 @with_memory_node
-async def test_declared_text_is_never_decoded_as_base64_for_a_step_that_takes_bytes(client, value, returns, kind):
+async def test_text_is_never_decoded_as_base64_for_a_step_that_takes_bytes(client, value, returns, kind):
     chain = Chain(value, kind, returns=returns, worker=Worker(client))
     await chain.give.using(then=chain.steps).aenqueue()
     await drain(chain.worker)
 
     [letter] = [each async for each in client.find("raftq.tasks.dead")]
-    assert "would turn into each other as base64" in letter.dead_letter.reason
+    assert "JSON has bytes as text, such as base64" in letter.dead_letter.reason
     assert chain.got == []
 
 

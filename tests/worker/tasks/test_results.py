@@ -216,9 +216,18 @@ async def test_a_step_whose_result_would_change_its_class_is_rejected(client):
 
 
 @with_memory_node
-async def test_the_next_step_of_another_worker_warns_if_only_its_own_annotation_is_ambiguous(client, caplog):
-    worker, other, got = Worker(client), Worker(client, task_queue="other"), []
+async def test_a_chain_is_refused_if_only_the_step_of_another_worker_is_ambiguous(client):
+    worker, other = Worker(client), Worker(client, task_queue="other")
     give = returning(worker, Declined, Declined(order=1))
+    with pytest.raises(TypeError, match=r"belongs to another Worker.* the same annotation"):
+        await give.using(then=taking(other, Approved | Declined, []).with_result()).aenqueue()
+    assert await client.queues() == []
+
+
+@with_memory_node
+async def test_a_step_warns_if_it_cannot_tell_which_class_was_returned(client, caplog):
+    worker, other, got = Worker(client), Worker(client, task_queue="other"), []
+    give = returning(worker, Approved | Declined, Approved(order=1))
     await give.using(then=taking(other, Approved | Declined, got).with_result()).aenqueue()
     await drain(worker)
     await drain(other)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
-from raftq.client.values.changes import has_other_class
+from raftq.client.values.changes import changes
 from raftq.client.values.records import records_in
 from raftq.client.values.writing import to_json_value
 
@@ -83,7 +83,7 @@ class KeyProbe:
             return True
 
         with suppress(Exception):  # from the `==` of the program's classes
-            if has_other_class(value, other):
+            if any(change.is_of_class for change in changes(value, other)):
                 return False
         return _sets_other_fields(value, other) or self._differs_each_time(_leaves_by_path(value), other)
 

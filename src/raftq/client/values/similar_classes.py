@@ -33,6 +33,11 @@ class SimilarClasses:
                 for member in members if len(members) > 1 else ():
                     self._members.setdefault(member, {}).update(members)
 
+    @functools.cached_property
+    def are_declared(self) -> bool:
+        """Whether a model of a union has all fields of another, and no tag tells them apart."""
+        return any(_may_fit(kind, rival) for kind in self._members for rival in self._rivals_of(kind))
+
     def first_doubt(self, value: Any) -> tuple[type, type] | None:
         """Return the class of a record in a value that was read, and another class that writes the same JSON.
 
@@ -61,6 +66,14 @@ class SimilarClasses:
             others = [member for member in self._members.get(kind, ()) if member is not kind]
             self._rivals[kind] = [other for other in others if not _have_different_tags(kind, other)]
         return self._rivals[kind]
+
+
+def _may_fit(kind: type, rival: type) -> bool:
+    """Return whether the JSON of a model may be read as another model, which then drops none of its fields."""
+    fields = type_facts.fields_of(kind).keys()
+    other_fields = type_facts.fields_of(rival)
+    required = {name for name, field in other_fields.items() if field.is_required()}
+    return bool(fields) and required <= fields <= other_fields.keys()
 
 
 def _have_different_tags(first: type, second: type) -> bool:

@@ -1,0 +1,215 @@
+"""Each reader of a value gets that value, or the value is refused with its path, its type and a way out."""
+
+from dataclasses import dataclass
+from datetime import date
+from typing import Any
+
+import pydantic
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from raftq import Rejected, Worker
+from raftq.testing import Recorder
+from raftq.worker.arguments.parameters import BodyConverter
+from tests.worker.memory_worker import drain, with_memory_node
+
+SECRET = "s3cr3t"
+
+
+@dataclass
+class Order:
+    number: int
+
+
+@dataclass
+class GiftOrder(Order):
+    greeting: str
+
+
+class Login(pydantic.BaseModel):
+    password: pydantic.SecretStr
+
+
+class Session(pydantic.BaseModel):
+    number: int
+    _key: str = ""
+
+
+class Patch(pydantic.BaseModel):
+    name: str | None = None
+    email: str | None = None
+
+
+class Approved(pydantic.BaseModel):
+    order: int
+
+
+class Declined(pydantic.BaseModel):
+    order: int
+
+
+def declare(worker, function, how, **options):
+    return (worker.task if how == "task" else worker.handler)(queue=f"{how}-{function.__name__}", **options)(function)
+
+
+def giver(worker, value, returns, how="task", **options):
+    async def give():
+        return value
+
+    give.__annotations__ = {"return": returns}
+    return declare(worker, give, how, **options)
+
+
+def taker(worker, takes, got, how="task"):
+    async def take(value):
+        got.append(value)
+
+    take.__annotations__ = {"value": takes}
+    return declare(worker, take, how).with_result()
+
+
+def chain(value, returns, takes, first="task", second="task"):
+    worker, got = Worker(), []
+    give = giver(worker, value, returns, first)
+    step = taker(worker, takes, got, second)
+    with Recorder(run=worker):
+        give.using(then=step).enqueue() if first == "task" else give.enqueue(then=step)
+    return got
+
+
+CHAINS = pytest.mark.parametrize(
+    ("first", "second"), [("task", "handler"), ("handler", "task"), ("handler", "handler")]
+)
+
+
+@CHAINS
+@pytest.mark.parametrize(
+    ("value", "takes"), [(b"abc", str), ("cafe", bytes), (Declined(order=1), Approved | Declined)], ids=repr
+)
+def test_a_chain_with_a_handler_passes_on_no_other_value(first, second, value, takes):
+    with pytest.raises(Rejected, match="would arrive"):
+        chain(value, type(value), takes, first, second)
+
+
+@CHAINS
+def test_a_chain_with_a_handler_passes_on_bytes_and_a_partial_update(first, second):
+    assert chain(b"\xff", bytes, bytes, first, second) == [b"\xff"]
+
+    [patch] = chain(Patch(name="a"), Patch, Patch, first, second)
+    assert patch.model_dump(exclude_unset=True) == {"name": "a"}
+
+
+@pytest.mark.parametrize(("returns", "takes"), [(bytes, str), (str, bytes), (Any, bytes), (list[bytes], set[bytes])])
+def test_a_step_of_another_worker_needs_the_same_annotation_for_bytes(returns, takes):
+    give = giver(Worker(), None, returns)
+    with pytest.raises(TypeError, match="belongs to another Worker"):
+        give.using(then=taker(Worker(), takes, [])).message()
+
+
+@pytest.mark.parametrize(("returns", "takes"), [(bytes, bytes | None), (bytes, Any), (Order, Approved), (date, str)])
+def test_a_step_of_another_worker_may_declare_any_unambiguous_type(returns, takes):
+    assert giver(Worker(), None, returns).using(then=taker(Worker(), takes, [])).message().then
+
+
+@pytest.mark.parametrize(
+    ("kind", "body", "text"),
+    [
+        (
+            dict,
+            Login(password=SECRET),
+            "`body.password` has the type SecretStr, but would arrive as str. JSON has only",
+        ),
+        (
+            dict[str, str],
+            {SECRET: SECRET.encode()},
+            "`body[...]` has the type bytes, but would arrive as str. JSON has",
+        ),
+        (dict[str, Any], {SECRET.encode(): 1}, "`body.keys()` has the type bytes, but would arrive as str. JSON has"),
+        (dict[str, int], {1: 1, "1": 2}, "`body` would arrive with another value of the type dict. Use text keys"),
+        (set[str], {b"abc", "YWJj"}, "`body[]` has the type bytes, but would arrive as str. JSON has"),
+        (list, [float("nan")], "`body[]` has the type float, but would arrive as NoneType. Validators run again"),
+    ],
+)
+def test_a_refusal_names_the_path_the_type_and_the_way_out_but_no_value(kind, body, text):
+    refusal = BodyConverter(kind).mismatch(body)
+    assert text in refusal
+    assert SECRET not in refusal
+
+
+@with_memory_node
+async def test_only_a_result_that_is_too_large_gets_advice_on_sizes(client):
+    worker = Worker(client)
+    step = taker(worker, str, [])
+    await giver(worker, b"abc", bytes).using(then=step).aenqueue()
+    await giver(worker, "x" * 100_000, str, "handler").aenqueue(then=step)
+    await drain(worker)
+
+    [changed] = (await client.peek("task-give.dead")).messages
+    [large] = (await client.peek("handler-give.dead")).messages
+    assert ["within the limit" in each.dead_letter.reason for each in (changed, large)] == [False, True]
+
+
+def with_key(session):
+    session._key = SECRET
+    return session
+
+
+@pytest.mark.parametrize("how", ["task", "handler"])
+@pytest.mark.parametrize(
+    ("value", "returns", "path"),
+    [
+        (GiftOrder(1, SECRET), Order, "`result`"),
+        ((GiftOrder(1, SECRET),), list[Order], "`result[]`"),
+        (with_key(Session(number=1)), Session, "`result._key`"),
+        ({"number": 1}, Order, None),
+        ({"day": date(2027, 1, 4)}, dict, None),
+        ({"order": "1"}, Approved, None),
+    ],
+)
+def test_a_result_that_arrives_changed_gets_one_warning_and_a_conversion_none(caplog, how, value, returns, path):
+    worker = Worker()
+    give = giver(worker, value, returns, how, result_seconds=60)
+    with Recorder(run=worker):
+        give.enqueue()
+        give.enqueue()
+
+    assert len(caplog.messages) == (path is not None)
+    assert path is None or f"does not arrive as it was returned: {path}" in caplog.text
+    assert SECRET not in caplog.text
+
+
+def test_a_step_that_loses_a_private_attribute_gets_a_warning_and_one_that_converts_none(caplog):
+    assert chain(Approved(order=1), Approved, Declined) == [Declined(order=1)]
+    assert caplog.messages == []
+
+    assert chain(with_key(Session(number=1)), Any, Session) == [Session(number=1)]
+    assert "`result._key`" in caplog.text
+
+
+LEAVES = st.binary(min_size=1, max_size=3) | st.sampled_from(["cafe", "YWJj", "a"])
+SHAPES = {
+    "bare": (lambda kind: kind, lambda leaf: leaf),
+    "list": (lambda kind: list[kind], lambda leaf: [leaf]),
+    "set": (lambda kind: frozenset[kind], lambda leaf: frozenset([leaf])),
+    "tuple": (lambda kind: tuple[int, kind], lambda leaf: (1, leaf)),
+}
+
+
+@pytest.mark.sweep
+@settings(max_examples=100)
+@given(
+    LEAVES, st.sampled_from([str, bytes]), st.lists(st.sampled_from(["bare", "list", "tuple"]), max_size=3), st.data()
+)
+def test_bytes_and_text_reach_a_step_unchanged_or_not_at_all(leaf, takes, shapes, data):
+    is_declared = type(leaf) is takes
+    value = leaf
+    for shape in [data.draw(st.sampled_from(sorted(SHAPES))), *shapes]:
+        takes = SHAPES[shape][0](takes)
+        value = SHAPES[shape][1](value)
+
+    try:
+        got = chain(value, Any, takes)
+    except Rejected, LookupError:  # the latter if the text is no base64, so that the step does not fit
+        got = []
+    assert got == ([value] if is_declared else [])
