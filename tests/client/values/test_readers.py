@@ -1,5 +1,6 @@
 """Each reader of a value gets that value, or the value is refused with its path, its type and a way out."""
 
+import traceback
 from dataclasses import dataclass
 from datetime import date
 from typing import Any
@@ -9,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftq import Rejected, Worker
+from raftq import Rejected, Worker, checkpoint
 from raftq.testing import Recorder
 from raftq.worker.arguments.parameters import BodyConverter
 from tests.worker.memory_worker import drain, with_memory_node
@@ -128,13 +129,28 @@ def test_a_step_of_another_worker_may_declare_any_unambiguous_type(returns, take
         (dict[str, Any], {SECRET.encode(): 1}, "`body.keys()` has the type bytes, but would arrive as str. JSON has"),
         (dict[str, int], {1: 1, "1": 2}, "`body` would arrive with another value of the type dict. Use text keys"),
         (set[str], {b"abc", "YWJj"}, "`body[]` has the type bytes, but would arrive as str. JSON has"),
-        (list, [float("nan")], "`body[]` has the type float, but would arrive as NoneType. Validators run again"),
+        (list, [float("nan")], "`body[]` has the type float, but would arrive as NoneType. JSON has no NaN"),
     ],
 )
 def test_a_refusal_names_the_path_the_type_and_the_way_out_but_no_value(kind, body, text):
     refusal = BodyConverter(kind).mismatch(body)
     assert text in refusal
     assert SECRET not in refusal
+
+
+def test_a_checkpoint_that_does_not_fit_shows_no_value():
+    worker = Worker()
+
+    def charge() -> Approved:
+        return {"order": SECRET}
+
+    @worker.task
+    def pay():
+        checkpoint("charge", charge)
+
+    with Recorder(run=worker), pytest.raises(Rejected, match=r"does not fit .* order: ") as caught:
+        pay.enqueue()
+    assert SECRET not in "".join(traceback.format_exception(caught.value))
 
 
 @with_memory_node

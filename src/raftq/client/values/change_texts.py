@@ -1,7 +1,9 @@
 """Describes a change: its path, the type that would arrive, and the way out. No text has a value: it may be secret."""
 
+import math
 from collections.abc import Mapping
 from contextlib import suppress
+from datetime import datetime, timedelta
 from typing import Any
 
 from raftq.client.values.changes import BINARY, UNLOADED, Change
@@ -45,11 +47,15 @@ def _way_out(change: Change) -> str:
         return "Pass exactly the keys that its type declares"
     if change.is_of_class:
         return "Declare its class, and give similar classes a tag field, such as `kind: Literal[...]`"
+    if isinstance(sent, float) and not math.isfinite(sent):
+        return "JSON has no NaN and no infinity: pass None instead"
+    if isinstance(sent, datetime) and (sent.utcoffset() or timedelta()).seconds % 60:
+        return "JSON has an offset only in whole minutes: pass the time in UTC"
     if change.lacks_annotation:
         return "Annotate it with its type, or pass plain JSON values"
     if change.gains_type:
         return "Pass the type that is declared, or remove the other type from its union"
-    return "Validators run again, and JSON has no NaN: let no validator or serializer change the value"
+    return "Validators run again, in pydantic's Python mode: let no validator or serializer change the value"
 
 
 def describe_wrong_dict(value: Any, error: Exception) -> str | None:
