@@ -3,7 +3,8 @@
 import traceback
 from dataclasses import dataclass
 from datetime import date
-from typing import Any
+from typing import Annotated, Any
+from unittest.mock import Mock
 
 import pydantic
 import pytest
@@ -11,6 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftq import Rejected, Worker, checkpoint
+from raftq.client.values import losses
 from raftq.testing import Recorder
 from raftq.worker.arguments.parameters import BodyConverter
 from tests.worker.memory_worker import drain, with_memory_node
@@ -201,6 +203,77 @@ def test_a_step_that_loses_a_private_attribute_gets_a_warning_and_one_that_conve
 
     assert chain(with_key(Session(number=1)), Any, Session) == [Session(number=1)]
     assert "`result._key`" in caplog.text
+
+
+@dataclass
+class Price:
+    amount: float
+
+    def __post_init__(self):
+        self.amount *= 100
+
+
+def test_a_validator_that_changes_a_number_again_is_refused_even_for_an_int_in_a_float_field():
+    with pytest.raises(Rejected, match=r"`result\.amount`"):
+        chain(Price(5), Price, Price)
+
+
+class OpenLogin(pydantic.BaseModel):
+    password: Annotated[pydantic.SecretStr, pydantic.PlainSerializer(pydantic.SecretStr.get_secret_value)]
+
+
+class HexDigest(pydantic.BaseModel):
+    data: Annotated[bytes, pydantic.PlainSerializer(bytes.hex)]
+
+
+class Sparse(pydantic.BaseModel):
+    tags: list[str] | None = pydantic.Field(None, exclude_if=lambda tags: tags is None)
+
+
+class Tagged(pydantic.BaseModel):
+    tags: list[str] = []
+
+
+@pytest.mark.parametrize(
+    ("value", "takes", "received"),
+    [
+        (OpenLogin(password=SECRET), dict[str, str], {"password": SECRET}),
+        (HexDigest(data=b"\xff"), dict[str, str], {"data": "ff"}),
+        ("ff", Annotated[bytes, pydantic.BeforeValidator(bytes.fromhex)], b"\xff"),
+        (Sparse(tags=None), Tagged, Tagged()),
+    ],
+)
+def test_a_step_gets_what_the_programs_own_serializer_or_validator_makes(value, takes, received):
+    assert chain(value, type(value), takes) == [received]
+
+
+def test_a_model_that_is_returned_as_a_dict_gets_a_warning(caplog):
+    worker = Worker()
+    give = giver(worker, Login(password=SECRET), dict, result_seconds=60)
+    with Recorder(run=worker):
+        assert give.enqueue().result() == {"password": "**********"}
+    assert "asterisks of a secret" in caplog.text
+
+
+def test_a_model_is_written_no_more_often_for_many_converted_parts(monkeypatch):
+    class Report(pydantic.BaseModel):
+        rows: list[dict[str, Any]]
+
+    write = Mock(wraps=losses.to_plain)
+    monkeypatch.setattr(losses, "to_plain", write)
+    assert BodyConverter(Report).mismatch(Report(rows=[{"day": date(2027, 1, 4)}] * 50)) is None
+    assert write.call_count <= 1
+
+
+@pytest.mark.parametrize("last", [{b"abc": 1}, {"key": Login(password=SECRET)}, {"key": float("nan")}])
+def test_a_loss_is_found_in_the_last_of_many_untyped_rows(last):
+    @dataclass
+    class Report:
+        rows: list[dict[str, Any]]
+
+    rows = [{"day": date(2027, 1, 4)}] * 50
+    assert BodyConverter(Report).mismatch(Report(rows)) is None
+    assert "would arrive" in BodyConverter(Report).mismatch(Report([*rows, last]))
 
 
 LEAVES = st.binary(min_size=1, max_size=3) | st.sampled_from(["cafe", "YWJj", "a"])

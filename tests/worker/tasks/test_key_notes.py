@@ -1,6 +1,7 @@
 """The keys of a dict arrive with their type where no annotation names it, or the call is refused."""
 
 import enum
+import re
 from collections import Counter
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta, timezone
@@ -93,7 +94,7 @@ def test_any_other_dict_arrives_exactly_or_its_keys_are_refused(value):
         try:
             ECHO.enqueue(value)
         except TypeError as error:
-            assert "Use text keys" in str(error)  # noqa: PT017 - either outcome is right
+            assert re.search(r"Use text keys|\.keys\(\)", str(error))  # noqa: PT017 - either outcome is right
         else:
             assert repr(recorder.messages[0].run(ECHO)) == repr(value)
 

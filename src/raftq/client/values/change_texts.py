@@ -37,7 +37,7 @@ def _way_out(change: Change) -> str:
         return "JSON has only the asterisks of a secret: pass `get_secret_value()`, and protect it with a codec"
     if has_named_zone(sent):
         return "Its zone has no fixed offset: pass the zone's name beside `replace(tzinfo=None)`, or pass a datetime"
-    if is_left_out(change) or is_of_private_state(change):
+    if is_left_out(change, {}) or is_of_private_state(change):
         return "Its class leaves it out of the JSON, so the reader gets its default: send it in an ordinary field"
     if change.is_of_bytes and isinstance(sent, (str, *BINARY)) and isinstance(received, (str, *BINARY)):
         return "JSON has bytes as text, such as base64: declare the type that is sent, or convert the value first"

@@ -7,45 +7,105 @@
 
 import dataclasses
 import math
+from base64 import urlsafe_b64decode
 from collections.abc import Iterator
 from contextlib import suppress
 from enum import Enum
+from functools import partial
+from numbers import Number
+from types import NoneType
 from typing import Any, get_origin
 
+import msgspec
+
 from raftq.client.values import numpy_values, type_facts
-from raftq.client.values.changes import BINARY, UNLOADED, Change, Step, changes
-from raftq.client.values.records import class_of, is_record, keys_of
+from raftq.client.values.changes import BINARY, UNLOADED, Change, Steps, changes
+from raftq.client.values.records import class_of, classes_in, is_record, keys_of
+from raftq.client.values.rows import is_row_class
 from raftq.client.values.time_subclasses import has_named_zone
-from raftq.client.values.writing import to_plain
+from raftq.client.values.writing import MASK, has_nan, to_json_value, to_plain
+
+_LARGE_ITEMS_MIN = 8
+
+#: The id of a record -> the record, which keeps its id from being reused, and the attributes that its JSON lacks.
+type _LeftOut = dict[int, tuple[Any, set[str]]]
 
 
 def first_loss(kind: Any, sent: Any, received: Any) -> Change | None:
     """Return the first change that is no conversion into the declared type `kind`."""
-    return next((change for change in changes(sent, received) if _is_loss(kind, change)), None)
+    left_out: _LeftOut = {}
+    found = changes(sent, received, skips=partial(_is_large_json_form, kind))
+    return next((change for change in found if _is_loss(kind, change, left_out)), None)
 
 
-def _is_loss(kind: Any, change: Change) -> bool:
+def _is_large_json_form(kind: Any, steps: Steps, sent: Any, received: Any) -> bool:
+    """A shortcut for an untyped list or dict. Comparing it as a whole is many times as fast as judging each date."""
+    if type(sent) not in (list, dict) or len(sent) < _LARGE_ITEMS_MIN:
+        return False
+
+    declared = _declared_at(kind, steps)
+    if declared is not None and not all(each is NoneType or type_facts.is_untyped(each) for each in declared):
+        return False
+
+    with suppress(TypeError, ValueError):
+        return not (may_have_bytes(sent) or may_lack_in_json(sent, received)) and to_json_value(sent) == received
+    return False
+
+
+def may_have_bytes(value: Any) -> bool:
+    with suppress(Exception):  # reading a field may run the program's own code, and that of a row a query
+        return any(is_row_class(kind) or issubclass(kind, BINARY) for kind in classes_in(value, with_keys=True))
+    return True
+
+
+def may_lack_in_json(sent: Any, plain: Any) -> bool:
+    """Return whether a value's JSON form may have asterisks for a secret, or None for NaN."""
+    text = msgspec.json.encode(plain)
+    return MASK.encode() in text or has_nan(sent, text)
+
+
+def _declared_at(kind: Any, steps: Steps) -> list[Any] | None:
+    return type_facts.declared_at(kind, [(step.received, step.keys[1]) for step in steps])
+
+
+def _is_loss(kind: Any, change: Change, left_out: _LeftOut) -> bool:
     steps, sent, received = change
     if not _is_comparable(change) or is_of_private_state(change):
         return False
+
     is_nan = isinstance(sent, float) and not math.isfinite(sent) and received is None
-    if is_nan or is_secret(sent) or is_left_out(change) or change.merges_keys:
+    if is_nan or is_masked(change) or is_left_out(change, left_out) or change.merges_keys:
         return True
 
-    declared = type_facts.declared_at(kind, [(step.received, step.keys[1]) for step in steps])
-    if change.is_of_bytes:
+    declared = _declared_at(kind, steps)
+    if change.is_of_bytes and not _is_own_encoding(change):
         is_json_form = declared is None and isinstance(received, str)
         is_decoded_on_purpose = isinstance(sent, str) and type_facts.has_part(kind, type_facts.is_decoder)
         return not (is_json_form or is_decoded_on_purpose or _as_bytes(sent) == _as_bytes(received))
 
     # Only in its own class has a value already passed the reader's validators. Any others may change it.
     is_validated = _is_in_own_class(steps)
-    if type(sent) is type(received):
+    keeps_type = type(sent) is type(received) or (isinstance(sent, int) and isinstance(received, Number))
+    if keeps_type:
         return is_validated or has_named_zone(sent)
 
     is_cleared = received is None and not is_validated
     is_enum_value = isinstance(sent, Enum) and received == sent.value  # as with pydantic's `use_enum_values`
     return not (is_cleared or is_enum_value) and _loses_declared_type(change, declared or [])
+
+
+def _is_own_encoding(change: Change) -> bool:
+    """Return whether bytes and text turn into each other by another encoding than JSON's, such as hex."""
+    if isinstance(change.sent, str):
+        _, text, binary = change
+    else:
+        _, binary, text = change
+    if not (isinstance(text, str) and isinstance(binary, BINARY)) or text.encode() == binary:
+        return False
+
+    with suppress(ValueError):
+        return urlsafe_b64decode(f"{text}==") != binary  # it also takes the standard alphabet
+    return True
 
 
 def _loses_declared_type(change: Change, declared: list[Any]) -> bool:
@@ -89,7 +149,7 @@ def _is_comparable(change: Change) -> bool:
     return not (has_no_eq or isinstance(change.received, Iterator))
 
 
-def _is_in_own_class(steps: tuple[Step, ...]) -> bool:
+def _is_in_own_class(steps: Steps) -> bool:
     """Return whether the innermost record around a part arrives with its class."""
     step = next((step for step in reversed(steps) if is_record(step.sent)), None)
     return step is not None and class_of(step.sent) is class_of(step.received)
@@ -108,22 +168,40 @@ def _is_private(kind: Any, name: Any) -> bool:
     return name in getattr(kind, "__private_attributes__", ())
 
 
-def is_left_out(change: Change) -> bool:
-    """Return whether the reader has a default for a field that the JSON lacks, such as an excluded field."""
-    return any(_lacks_in_json(step.sent, step.keys[0]) for step in change.steps)
+def is_left_out(change: Change, known: _LeftOut) -> bool:
+    """Return whether the reader has a default for a value that the JSON lacks, such as an excluded field.
 
-
-def _lacks_in_json(record: Any, name: Any) -> bool:
-    kind = type(record)
-    may_leave_out = type_facts.fields_of(kind) or hasattr(kind, "__attrs_attrs__")
-    if not may_leave_out:
+    known: shared by the changes of one value, so that each record is written only once.
+    """
+    if change.sent is None:  # many serializers leave it out
         return False
 
-    keys = [key for key, attribute in keys_of(kind).items() if attribute == name]
-    with suppress(TypeError, ValueError):
-        written = to_plain(record)
-        return bool(keys) and isinstance(written, dict) and written.keys().isdisjoint(keys)
+    for step in change.steps:
+        kind = type(step.sent)
+        may_leave_out = type_facts.fields_of(kind) or hasattr(kind, "__attrs_attrs__")
+        if may_leave_out and id(step.sent) not in known:
+            known[id(step.sent)] = step.sent, _unwritten_attributes(step.sent)
+        if may_leave_out and step.keys[0] in known[id(step.sent)][1]:
+            return True
     return False
+
+
+def _unwritten_attributes(record: Any) -> set[str]:
+    keys = keys_of(type(record))
+    with suppress(TypeError, ValueError):
+        if isinstance(written := to_plain(record), dict):
+            return set(keys.values()) - {keys[key] for key in written if key in keys}
+    return set()
+
+
+def is_masked(change: Change) -> bool:
+    """Return whether a secret would arrive as its asterisks. A model's serializer may write the secret itself."""
+    if not is_secret(change.sent):
+        return False
+
+    received = change.received.get_secret_value() if is_secret(change.received) else change.received
+    masks = MASK.encode(), str(change.sent).encode()
+    return _as_bytes(received) in masks and received != change.sent.get_secret_value()
 
 
 def is_secret(value: Any) -> bool:
