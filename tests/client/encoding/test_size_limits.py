@@ -150,7 +150,7 @@ def test_a_large_result_is_read_back_only_if_it_can_be_stored(codec):
         return give
 
     assert isinstance(on_a_node(codec, declare), JobFailed)  # too large, or changed by its validator
-    assert bool(validated) == (codec is not None)
+    assert len(validated) == (0 if codec is None else 1)
 
 
 def test_nan_in_a_large_result_does_not_become_null():

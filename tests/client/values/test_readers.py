@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftq import Rejected, Worker, checkpoint
+from raftq import JobFailed, Rejected, Worker, checkpoint
 from raftq.client.values import losses
 from raftq.testing import Recorder
 from raftq.worker.arguments.parameters import BodyConverter
@@ -216,6 +216,32 @@ class Price:
 def test_a_validator_that_changes_a_number_again_is_refused_even_for_an_int_in_a_float_field():
     with pytest.raises(Rejected, match=r"`result\.amount`"):
         chain(Price(5), Price, Price)
+
+
+@dataclass
+class Import:
+    errors: list[str]
+    is_ok: bool = True
+
+    def __post_init__(self):
+        self.is_ok = not self.errors
+
+
+def test_a_caller_gets_no_result_that_reading_would_change_even_if_only_once():
+    result = Import([])
+    result.is_ok = False
+
+    worker = Worker()
+    with Recorder(run=worker), pytest.raises(JobFailed):
+        giver(worker, result, Import, result_seconds=60).enqueue().result()
+
+
+def test_a_text_that_was_assigned_without_validation_is_converted_into_its_declared_type():
+    class User(pydantic.BaseModel):
+        email: pydantic.EmailStr
+
+    user = User(email="a@example.org").model_copy(update={"email": "b@EXAMPLE.org"})
+    assert chain(user, User, User) == [User(email="b@example.org")]
 
 
 class OpenLogin(pydantic.BaseModel):

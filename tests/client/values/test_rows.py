@@ -235,6 +235,22 @@ async def test_a_next_task_gets_no_default_for_an_unloaded_column_and_no_warning
     assert ("`result.cents` is not loaded" in caplog.text, "lacks columns" in caplog.text) == (not runs, False)
 
 
+def test_a_partly_loaded_row_reaches_a_step_that_its_job_does_not_name_with_a_warning(engine, caplog):
+    worker, got = Worker(), []
+
+    @worker.handler("find")
+    def find():
+        return loaded_without(engine, "cents")
+
+    @worker.handler("take")
+    def take(bill: dict):
+        got.append(bill)
+
+    with Recorder(run=worker), Client() as client:
+        client.queue("find").enqueue(None, then=take.with_result())
+    assert (got, "instead: Bill.cents." in caplog.text) == ([WITHOUT_CENTS], True)
+
+
 def assert_lacks_cents(bill):
     assert bill.id is not None
     with pytest.raises(sqlalchemy.exc.InvalidRequestError, match=r"Bill.cents .* added to Bill later. Load the row by"):

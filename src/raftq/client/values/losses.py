@@ -87,7 +87,8 @@ def _is_loss(kind: Any, change: Change, left_out: _LeftOut) -> bool:
     is_validated = _is_in_own_class(steps)
     keeps_type = type(sent) is type(received) or (isinstance(sent, int) and isinstance(received, Number))
     if keeps_type:
-        return is_validated or has_named_zone(sent)
+        is_raw_text = isinstance(sent, str) and declared is not None and not _own_classes(sent, declared)  # `EmailStr`
+        return (is_validated and not is_raw_text) or has_named_zone(sent)
 
     is_cleared = received is None and not is_validated
     is_enum_value = isinstance(sent, Enum) and received == sent.value  # as with pydantic's `use_enum_values`
@@ -110,9 +111,13 @@ def _is_own_encoding(change: Change) -> bool:
 
 def _loses_declared_type(change: Change, declared: list[Any]) -> bool:
     """A part must not become another member of its union. A subclass may become the class that is declared for it."""
-    classes = [get_origin(member) or member for member in declared]
-    own = [kind for kind in classes if _is_instance(change.sent, kind)]
+    own = _own_classes(change.sent, declared)
     return bool(own) and (type(change.sent) in own or type(change.received) not in own)
+
+
+def _own_classes(value: Any, declared: list[Any]) -> list[type]:
+    classes = (get_origin(member) or member for member in declared)
+    return [kind for kind in classes if _is_instance(value, kind)]
 
 
 def is_chosen(change: Change) -> bool:
@@ -125,7 +130,7 @@ def is_promised(change: Change) -> bool:
     """Return whether a change is what an annotation, or its absence, asks for: a conversion to or from a JSON form."""
     if is_of_private_state(change):
         return False
-    if not _is_comparable(change):
+    if change.sent is UNLOADED or not _is_comparable(change):  # the former for a row's key, which is always written
         return True
     if any(is_record(step.sent) != is_record(step.received) for step in change.steps):  # a field of such a conversion
         return True
