@@ -205,6 +205,15 @@ def test_a_step_that_loses_a_private_attribute_gets_a_warning_and_one_that_conve
     assert "`result._key`" in caplog.text
 
 
+def test_an_untyped_step_that_lacks_an_excluded_field_gets_a_warning(caplog):
+    class Account(pydantic.BaseModel):
+        name: str
+        key: str = pydantic.Field("", exclude=True)
+
+    assert chain(Account(name="a", key=SECRET), Account, dict) == [{"name": "a"}]
+    assert "`result.key`" in caplog.text
+
+
 @dataclass
 class Price:
     amount: float

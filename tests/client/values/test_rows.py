@@ -246,8 +246,9 @@ def test_a_partly_loaded_row_reaches_a_step_that_its_job_does_not_name_with_a_wa
     def take(bill: dict):
         got.append(bill)
 
-    with Recorder(run=worker), Client() as client:
+    with Recorder() as recorder, Client() as client:
         client.queue("find").enqueue(None, then=take.with_result())
+        recorder.work(worker)
     assert (got, "instead: Bill.cents." in caplog.text) == ([WITHOUT_CENTS], True)
 
 
