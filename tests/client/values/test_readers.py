@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftq import JobFailed, Rejected, Worker, checkpoint
+from raftq import Client, JobFailed, Rejected, Worker, checkpoint
 from raftq.client.values import losses
 from raftq.testing import Recorder
 from raftq.worker.arguments.parameters import BodyConverter
@@ -243,6 +243,49 @@ def test_a_caller_gets_no_result_that_reading_would_change_even_if_only_once():
     worker = Worker()
     with Recorder(run=worker), pytest.raises(JobFailed):
         giver(worker, result, Import, result_seconds=60).enqueue().result()
+
+
+class Member(pydantic.BaseModel):
+    key: str = pydantic.Field("", exclude=True)
+    name: str
+
+
+class Admin(Member):
+    level: int = 1
+
+
+@pytest.mark.parametrize("how", ["task", "handler"])
+def test_a_subclass_with_an_excluded_field_is_kept_with_a_warning(how, caplog):
+    worker = Worker()
+    give = giver(worker, Admin(name="a", key=SECRET), Member, how, result_seconds=60)
+    with Recorder(run=worker), Client() as client:
+        job = give.enqueue()
+        assert client.job(f"{how}-give", job.id).result == {"name": "a", "level": 1}
+    assert "does not arrive as it was returned" in caplog.text
+
+
+def test_an_excluded_field_excuses_no_later_field_that_reading_changes():
+    class Trimmed(Member, str_strip_whitespace=True):
+        pass
+
+    worker = Worker()
+    result = Trimmed(name="a", key=SECRET).model_copy(update={"name": " a"})
+    with Recorder(run=worker), pytest.raises(JobFailed):
+        giver(worker, result, Trimmed, result_seconds=60).enqueue().result()
+
+
+def test_none_does_not_become_a_default_of_its_own_class():
+    class Search(pydantic.BaseModel):
+        limit: Any = pydantic.Field(10, exclude_if=lambda limit: limit is None)
+
+    assert "leaves it out of the JSON" in BodyConverter(Search).mismatch(Search(limit=None))
+
+
+def test_base64_is_refused_although_a_validator_changes_it():
+    class Lower(pydantic.BaseModel, str_to_lower=True):
+        name: str
+
+    assert "base64" in BodyConverter(Lower).mismatch({"name": b"hello"})
 
 
 def test_a_text_that_was_assigned_without_validation_is_converted_into_its_declared_type():

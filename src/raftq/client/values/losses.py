@@ -19,7 +19,7 @@ from typing import Any, get_origin
 import msgspec
 
 from raftq.client.values import numpy_values, type_facts
-from raftq.client.values.changes import BINARY, UNLOADED, Change, Steps, changes
+from raftq.client.values.changes import BINARY, UNLOADED, Change, Step, Steps, changes
 from raftq.client.values.records import class_of, classes_in, is_record, keys_of
 from raftq.client.values.rows import is_row_class
 from raftq.client.values.time_subclasses import has_named_zone
@@ -33,9 +33,13 @@ type _LeftOut = dict[int, tuple[Any, set[str]]]
 
 def first_loss(kind: Any, sent: Any, received: Any) -> Change | None:
     """Return the first change that is no conversion into the declared type `kind`."""
+    return next(_losses(kind, sent, received), None)
+
+
+def _losses(kind: Any, sent: Any, received: Any) -> Iterator[Change]:
     left_out: _LeftOut = {}
     found = changes(sent, received, skips=partial(_is_large_json_form, kind))
-    return next((change for change in found if _is_loss(kind, change, left_out)), None)
+    return (change for change in found if _is_loss(kind, change, left_out))
 
 
 def _is_large_json_form(kind: Any, steps: Steps, sent: Any, received: Any) -> bool:
@@ -99,8 +103,11 @@ def _is_own_encoding(change: Change) -> bool:
     """Return whether bytes and text turn into each other by another encoding than JSON's, such as hex."""
     if isinstance(change.sent, str):
         _, text, binary = change
-    else:
+    elif any(type_facts.fields_of(type(step.sent)) for step in change.steps):  # only a model has a serializer
         _, binary, text = change
+    else:
+        return False
+
     if not (isinstance(text, str) and isinstance(binary, BINARY)) or text.encode() == binary:
         return False
 
@@ -120,10 +127,32 @@ def _own_classes(value: Any, declared: list[Any]) -> list[type]:
     return [kind for kind in classes if _is_instance(value, kind)]
 
 
-def is_chosen(change: Change) -> bool:
-    """Return whether the class may have asked for this loss, by excluding, masking or rounding a field."""
-    is_of_json = change.is_of_class or change.is_of_bytes or change.merges_keys or has_named_zone(change.sent)
-    return not is_of_json and change.sent is not UNLOADED
+def are_all_chosen(kind: Any, sent: Any, received: Any) -> bool:
+    """Return whether the value's classes have asked for each loss, by excluding, masking or rounding a field."""
+    fields: dict[tuple[int, Any], Step] = {}
+    for loss in _losses(kind, sent, received):
+        is_of_json = loss.is_of_class or loss.is_of_bytes or loss.merges_keys or has_named_zone(loss.sent)
+        if is_of_json or loss.sent is UNLOADED:
+            return False
+
+        if (step := _innermost_record(loss.steps)) is not None:
+            fields[id(step.sent), step.keys[0]] = step
+        elif to_plain(loss.sent) != to_plain(loss.received):
+            return False
+    return all(map(_gets_what_was_written, fields.values()))
+
+
+def _gets_what_was_written(field: Step) -> bool:
+    """Return whether the reader's record writes a field as the sender's has, unless the sender's has left it out."""
+    written = to_plain(field.sent)
+    rewritten = to_plain(field.received)
+    if not (isinstance(written, dict) and isinstance(rewritten, dict)):
+        return bool(written == rewritten)
+
+    keys = [key for key, name in keys_of(type(field.sent)).items() if name == field.keys[0] and key in written]
+    if isinstance(getattr(field.sent, field.keys[0], None), set | frozenset):
+        return all(sorted(written[key], key=repr) == sorted(rewritten.get(key, ()), key=repr) for key in keys)
+    return all(written[key] == rewritten.get(key) for key in keys)
 
 
 def is_promised(change: Change) -> bool:
@@ -156,8 +185,12 @@ def _is_comparable(change: Change) -> bool:
 
 def _is_in_own_class(steps: Steps) -> bool:
     """Return whether the innermost record around a part arrives with its class."""
-    step = next((step for step in reversed(steps) if is_record(step.sent)), None)
+    step = _innermost_record(steps)
     return step is not None and class_of(step.sent) is class_of(step.received)
+
+
+def _innermost_record(steps: Steps) -> Step | None:
+    return next((step for step in reversed(steps) if is_record(step.sent)), None)
 
 
 def is_of_private_state(change: Change) -> bool:
@@ -178,7 +211,7 @@ def is_left_out(change: Change, known: _LeftOut) -> bool:
 
     known: shared by the changes of one value, so that each record is written only once.
     """
-    if change.sent is None:  # many serializers leave it out
+    if change.sent is None and not _is_in_own_class(change.steps):  # many serializers leave it out
         return False
 
     for step in change.steps:
