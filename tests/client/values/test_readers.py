@@ -281,6 +281,14 @@ def test_none_does_not_become_a_default_of_its_own_class():
     assert "leaves it out of the JSON" in BodyConverter(Search).mismatch(Search(limit=None))
 
 
+@pytest.mark.parametrize("text", ["+A==", "/w==", "-A==", "_w", "YR=="])
+def test_text_is_not_decoded_in_any_form_of_base64(text):
+    class Image(pydantic.BaseModel, val_json_bytes="base64"):
+        data: bytes
+
+    assert BodyConverter(Image).mismatch({"data": text})
+
+
 def test_base64_is_refused_although_a_validator_changes_it():
     class Lower(pydantic.BaseModel, str_to_lower=True):
         name: str

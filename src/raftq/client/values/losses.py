@@ -7,7 +7,7 @@
 
 import dataclasses
 import math
-from base64 import urlsafe_b64decode
+from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import suppress
 from enum import Enum
@@ -111,8 +111,9 @@ def _is_own_encoding(change: Change) -> bool:
     if not (isinstance(text, str) and isinstance(binary, BINARY)) or text.encode() == binary:
         return False
 
+    digits = text.rstrip("=").replace("-", "+").replace("_", "/")  # pydantic takes both alphabets, and no padding
     with suppress(ValueError):
-        return urlsafe_b64decode(f"{text}==") != binary  # it also takes the standard alphabet
+        return b64decode(digits + "=" * (-len(digits) % 4)) != binary
     return True
 
 
