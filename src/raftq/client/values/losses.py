@@ -57,7 +57,7 @@ def _is_large_json_form(kind: Any, steps: Steps, sent: Any, received: Any) -> bo
 
 
 def may_have_bytes(value: Any) -> bool:
-    with suppress(Exception):  # reading a field may run the program's own code, and that of a row a query
+    with suppress(Exception):  # reading a field may run the program's own code, or a database query
         return any(is_row_class(kind) or issubclass(kind, BINARY) for kind in classes_in(value, with_keys=True))
     return True
 
